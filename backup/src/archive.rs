@@ -159,7 +159,8 @@ impl Archive {
     /// # Errors
     /// If it cannot be written, or comes back changed.
     pub async fn write(&self, part: Part, entries: &Entries) -> Result<(), BackupError> {
-        let (plain, mut checksum) = (entries.clone(), self.checksum(part));
+        let plain = entries.clone();
+        let mut checksum = self.checksum(part);
         let compressing = tokio::task::spawn_blocking(move || {
             let compressed = zstd::bulk::compress(&plain.encode(), 1)?;
             checksum.update(&compressed);
@@ -167,7 +168,8 @@ impl Archive {
                 [MAGIC, &checksum.digest128().to_le_bytes()[..], &compressed].concat(),
             ))
         });
-        let (bytes, day) = (compressing.await.map_err(io::Error::other)??, self.location.child(&part.day()));
+        let bytes = compressing.await.map_err(io::Error::other)??;
+        let day = self.location.child(&part.day());
         if let Err(error) = day.create(&part.name(), bytes.clone()).await {
             // An earlier primary may have written these entries, with other hashes or another zstd.
             let is_there = self.read(part).await.is_ok_and(|found| found.entries == entries.entries);
@@ -360,7 +362,8 @@ mod tests {
     #[tokio::test]
     async fn two_writers_do_no_harm_and_a_prune_keeps_what_a_backup_needs() {
         let dir = tempfile::tempdir().unwrap();
-        let (archive, parts) = (archive(&dir, "c1"), [part(1, 9), part(10, 12), part(13, 19), part(20, 30)]);
+        let archive = archive(&dir, "c1");
+        let parts = [part(1, 9), part(10, 12), part(13, 19), part(20, 30)];
         assert_eq!(archive.list().await.unwrap(), []);
         for part in parts {
             archive.write(part, &entries("first")).await.unwrap();
@@ -376,7 +379,8 @@ mod tests {
     #[tokio::test]
     async fn every_damaged_byte_and_every_foreign_part_is_noticed() {
         let dir = tempfile::tempdir().unwrap();
-        let (own, part) = (archive(&dir, "0123456789ab-1"), part(1, 2));
+        let own = archive(&dir, "0123456789ab-1");
+        let part = part(1, 2);
         own.write(part, &entries("first")).await.unwrap();
         assert!(archive(&dir, "0123456789ab-2").read(part).await.is_err());
         let path = own.location.dir().unwrap().join(part.day()).join(part.name());

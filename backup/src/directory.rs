@@ -19,7 +19,8 @@ pub(crate) fn create(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     }
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
-    let (written, path) = (file.into_temp_path(), dir.join(name));
+    let written = file.into_temp_path();
+    let path = dir.join(name);
     match fs::hard_link(&written, &path) {
         Ok(()) => written.close()?,
         Err(_) if path.try_exists()? => return Err(ErrorKind::AlreadyExists.into()),

@@ -133,7 +133,8 @@ impl Location {
     pub(crate) async fn create(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
         let mut attempt = 1;
         loop {
-            let (own_name, own_bytes) = (name.to_owned(), bytes.clone());
+            let own_name = name.to_owned();
+            let own_bytes = bytes.clone();
             let created = match &self.store {
                 Store::Directory(dir) => {
                     self.blocking(dir, move |dir| directory::create(&dir, &own_name, &own_bytes)).await

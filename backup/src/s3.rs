@@ -81,7 +81,8 @@ impl Bucket {
             })
         };
         let first = builder(REQUEST_LIMIT)?;
-        let (uses_role, for_others) = (settings::asks_metadata_service(&first), build(first)?);
+        let uses_role = settings::asks_metadata_service(&first);
+        let for_others = build(first)?;
         let without_checksum = builder(BLOCK_LIMIT)?.with_credentials(Arc::clone(for_others.credentials()));
         let for_blocks = build(without_checksum.clone())?;
         Ok(Self {

@@ -24,7 +24,8 @@ fn destination() -> (tempfile::TempDir, Location) {
 }
 
 fn begin(to: &Location, run: u64) -> Upload {
-    let (cluster_id, time_ms) = (CLUSTER.to_owned(), run);
+    let cluster_id = CLUSTER.to_owned();
+    let time_ms = run;
     Upload::new(to, Manifest { format: FORMAT, cluster_id, time_ms, run: Some(run), ..Manifest::default() })
 }
 
@@ -89,7 +90,8 @@ async fn the_newest_backup_has_the_highest_revision_whatever_the_clocks_say() {
     let (_dir, to) = destination();
     let mut locations = Vec::new();
     for (run, time_ms) in [(1, 9_000), (2, 1_000), (3, 2_000)] {
-        let (cluster_id, revision) = (CLUSTER.to_owned(), 10 * run);
+        let cluster_id = CLUSTER.to_owned();
+        let revision = 10 * run;
         let manifest = Manifest { cluster_id, revision, time_ms, run: Some(run), ..Manifest::default() };
         locations.push(Upload::new(&to, manifest).finish().await.unwrap().location);
     }

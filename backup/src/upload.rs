@@ -49,7 +49,8 @@ impl Upload {
         let compressing =
             tokio::task::spawn_blocking(move || zstd::bulk::compress(&source, COMPRESSION_LEVEL));
         let compressed = compressing.await.map_err(io::Error::other)??;
-        let (number, block) = (self.0.contents.blocks.len(), Block::of(&compressed));
+        let number = self.0.contents.blocks.len();
+        let block = Block::of(&compressed);
         self.0.location.create(&Block::name(number), compressed.into()).await?;
         self.0.contents.blocks.push(block.clone());
         if self.0.read_block(number, &block).await? != bytes {

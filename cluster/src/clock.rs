@@ -289,7 +289,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn logged_time_ignores_jumps_of_the_wall_clock() {
-        let (clock, logged) = (Manual::at(5_000), LoggedClock::default());
+        let clock = Manual::at(5_000);
+        let logged = LoggedClock::default();
         assert_eq!(logged.now(&clock, 1, 1_000, || Some(5_000)), 5_000);
         pass(10).await;
         clock.jump(99_000_000);
@@ -300,7 +301,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn logged_time_does_not_go_back_on_a_new_primary_with_a_slow_clock() {
-        let (clock, logged) = (Manual::at(5_000), LoggedClock::default());
+        let clock = Manual::at(5_000);
+        let logged = LoggedClock::default();
         assert_eq!(logged.now(&clock, 2, 8_000, || Some(5_000)), 8_000);
         pass(7).await;
         assert_eq!(logged.now(&clock, 2, 8_000, || Some(5_000)), 8_007);

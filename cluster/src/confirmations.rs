@@ -107,7 +107,8 @@ mod tests {
         let before = confirmations.stamp();
         let round = confirmations.begin_round();
         let after = confirmations.stamp();
-        let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5]));
+        let old = BTreeSet::from([1, 2, 3]);
+        let new = BTreeSet::from([3, 4, 5]);
         let confirmed = |term, voters: &[BTreeSet<NodeId>]| {
             confirmations
                 .answered()

@@ -71,7 +71,8 @@ pub struct NodeError {
 impl NodeError {
     /// An error of an attempt that changed nothing.
     pub fn not_applied(code: Code, detail: impl Into<String>) -> Self {
-        let (attempt, detail) = (Attempt::NotApplied, detail.into());
+        let attempt = Attempt::NotApplied;
+        let detail = detail.into();
         Self { code, detail, attempt, primary: None, retry_after_ms: None }
     }
 

@@ -42,10 +42,12 @@ pub fn secure_on(
     let Identity { cluster_id: cluster, node_id, .. } = identity;
     let now = UnixTime::since_unix_epoch(Duration::from_millis(clock.wall()));
     let authority = quorate_tls::Authority::create(cluster, now)?;
-    let (sealing_key, server) = (SealingKey::new()?, Joining::new()?);
+    let sealing_key = SealingKey::new()?;
+    let server = Joining::new()?;
     let subject = subject_of(cluster.clone(), *node_id, info);
     let issued = authority.admit(&sealing_key, &subject, server.public_key(), now)?;
-    let (certificates, sealed_key) = (issued.keys.authorities.clone(), issued.keys.sealed_key.clone());
+    let certificates = issued.keys.authorities.clone();
+    let sealed_key = issued.keys.sealed_key.clone();
     server.secrets(issued)?.store_in(&*files, data)?;
     if let Some(keyring) = Keyring::open_in(files.clone(), data, Arc::new(DefaultTimeProvider))? {
         write_authority(&keyring)?;

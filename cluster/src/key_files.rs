@@ -41,7 +41,8 @@ impl KeyFiles for KeysOn {
 /// # Errors
 /// When the file cannot be written.
 pub fn write_authority(keyring: &Keyring) -> Result<(), KeyError> {
-    let (path, pem) = (keyring.path().with_file_name(AUTHORITY), keyring.authority_pem());
+    let path = keyring.path().with_file_name(AUTHORITY);
+    let pem = keyring.authority_pem();
     match keyring.files().read(&path) {
         Ok(current) if current == pem.as_bytes() => Ok(()),
         _ => keyring.files().write_private(&path, pem.as_bytes()),

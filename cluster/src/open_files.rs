@@ -95,7 +95,8 @@ mod tests {
     fn peers_come_before_clients_and_the_budget_stays_within_the_limit() {
         for limit in [0, 64, 150, 247, 248, 400, 1024, 1 << 20] {
             let budget = Budget::of(Some(limit));
-            let (peers, clients) = (budget.peers as u64, budget.clients as u64);
+            let peers = budget.peers as u64;
+            let clients = budget.clients as u64;
             assert!(peers >= PEERS && clients >= CLIENTS, "{budget:?}");
             assert!(peers + clients <= limit.saturating_sub(OWN).max(PEERS + CLIENTS), "{budget:?}");
             assert_eq!(budget.shortage().is_some(), limit < ENOUGH, "{budget:?}");

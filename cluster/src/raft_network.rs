@@ -140,7 +140,8 @@ impl PeerNetwork {
 
     fn endpoint(&self, target: NodeId, info: &NodeInfo) -> Endpoint {
         let route = Route { cluster: self.cluster, from: self.node, to: target };
-        let (dial, addresses) = (Arc::clone(&self.dial), self.addresses.clone());
+        let dial = Arc::clone(&self.dial);
+        let addresses = self.addresses.clone();
         Endpoint {
             dial: Arc::new(DialMember { dial, addresses, id: target }),
             peer: info.peer.clone(),
@@ -247,7 +248,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let limit = option.hard_ttl();
         // In a heartbeat, openraft sets `prev_log_id` to the last entry that the member
         // acknowledged.
-        let (vote, acknowledged) = (request.vote, request.prev_log_id);
+        let vote = request.vote;
+        let acknowledged = request.prev_log_id;
         let sent = self.network.confirmations.stamp();
         match self.call(Request::Heartbeat(request.into()), RPCTypes::AppendEntries, limit).await? {
             Reply::Heartbeat(HeartbeatReply::Conflict) => {

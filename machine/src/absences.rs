@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn a_full_table_forgets_the_oldest_absence() {
-        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut rows = MemRows::default();
+        let scratch = Scratch::default();
         let mut tables = Tables::new(&mut rows, &scratch, "system");
         for uptime in (5..).take(MAX_ABSENCES + 1) {
             set(&mut tables, format!("S{uptime}"), Some(Absence { url: String::new(), since: 0, uptime }));

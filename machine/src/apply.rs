@@ -374,7 +374,9 @@ impl Machine {
                 if let Ok(SessionReply { session, created: true, .. }) = result {
                     Arc::make_mut(&mut self.owners).opened(session, sender.principal);
                 }
-                if let Some(session) = closed.filter(|_| result.is_ok()) {
+                if let Some(session) = closed
+                    && result.is_ok()
+                {
                     self.session_ended(rows, session)?;
                 }
                 Ok(encoded(result))

@@ -254,7 +254,8 @@ mod tests {
 
     #[test]
     fn only_the_holder_of_the_newest_run_can_end_it() {
-        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut rows = MemRows::default();
+        let scratch = Scratch::default();
         let mut tables = Tables::new(&mut rows, &scratch, "system");
         let begun = [1, 1, 2].map(|number| begin(&mut tables, &Run { number, ..Run::default() }).is_ok());
         assert_eq!(begun, [true, false, true]);

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn only_those_who_have_spent_much_wait_and_only_if_the_entry_is_full() {
-        let (heavy, light) = ((0, 1), (0, 2));
+        let heavy = (0, 1);
+        let light = (0, 2);
         let mut budget = Budget::default();
         budget.spend(heavy, ENTRY_BYTES - FREE_BYTES);
         (0..4_096).for_each(|_| budget.spend(light, FREE_BYTES - 1));

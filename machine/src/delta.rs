@@ -52,7 +52,8 @@ pub struct Author {
 impl Command {
     /// Creates a command without a session. If its reply is lost, the outcome is unknown.
     pub fn sessionless(service: impl Into<Cow<'static, str>>, body: impl Into<Bytes>) -> Self {
-        let (service, body) = (service.into(), body.into());
+        let service = service.into();
+        let body = body.into();
         Self { session: 0, sequence: 0, acked: 0, service, body, author: Author::default(), fence: None }
     }
 
@@ -244,7 +245,9 @@ fn push_head((session, sequence, acked, service, deltas): Head<'_>, entry: &mut 
 #[inline]
 fn take_head<'a>(rest: &mut &'a [u8], known: &'a str) -> Result<Head<'a>, CodecError> {
     let mut number = || codec::take_number(rest);
-    let (session, sequence, acked) = (number()?, number()?, number()?);
+    let session = number()?;
+    let sequence = number()?;
+    let acked = number()?;
     let service = match codec::take_bytes(rest)? {
         name if name == known.as_bytes() => known,
         name => str::from_utf8(name).map_err(|e| CodecError::Malformed(e.to_string()))?,
@@ -326,7 +329,8 @@ impl<'a> EntryReader<'a> {
             None => None,
         };
         let header = Header { time, uptime, key_clock, bounds };
-        let (head, author) = ((0, 0, 0, "", 0), Author::default());
+        let head = (0, 0, 0, "", 0);
+        let author = Author::default();
         Ok(Self { rest, header, dry_run, left, head, nth: 0, author, fence: None })
     }
 
@@ -420,7 +424,8 @@ pub fn shorten_entry(entry: &[u8], count: usize) -> Result<Bytes, CodecError> {
     let mut commands = Vec::new();
     for delta in deltas.take(count) {
         let Delta { session, sequence, acked, service, body, author, fence, .. } = delta?;
-        let (service, body) = (service.to_owned().into(), Bytes::copy_from_slice(body));
+        let service = service.to_owned().into();
+        let body = Bytes::copy_from_slice(body);
         commands.push(Command { session, sequence, acked, service, body, author, fence });
     }
     Ok(encode_marked_entry(header, dry_run.as_ref(), &commands))
@@ -631,7 +636,8 @@ mod tests {
         ];
         let entry = encode_entry(1, &commands);
         let deltas = decode_entry(&entry).unwrap();
-        let (mut reader, mut begins) = (EntryReader::new(&entry).unwrap(), Vec::new());
+        let mut reader = EntryReader::new(&entry).unwrap();
+        let mut begins = Vec::new();
         while let Some(delta) = reader.next() {
             begins.extend((reader.nth == 1).then_some(delta.unwrap().body[0]));
         }

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_and_former_members_make_room() {
-        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut rows = MemRows::default();
+        let scratch = Scratch::default();
         let mut tables = Tables::new(&mut rows, &scratch, "system");
         let last = MAX_NODES as u64;
         for node_id in 1..=last {

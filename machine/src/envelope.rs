@@ -203,7 +203,8 @@ pub fn unwrapped(command: &Command) -> Cow<'_, Command> {
     let Some(Envelope::Fenced { part, .. }) = Envelope::open(&command.service, &command.body) else {
         return Cow::Borrowed(command);
     };
-    let (service, body) = (part.service.to_owned().into(), command.body.slice_ref(part.body));
+    let service = part.service.to_owned().into();
+    let body = command.body.slice_ref(part.body);
     Cow::Owned(Command { service, body, ..*command })
 }
 

@@ -219,7 +219,8 @@ impl Kept {
         if after < evicted.through {
             return Err(Compacted { oldest: evicted.through });
         }
-        let (mut found, mut next) = (Vec::new(), after);
+        let mut found = Vec::new();
+        let mut next = after;
         let first = self.blocks.partition_point(|block| block.last <= after);
         let Some(first) = self.blocks.get(first).map(|block| block.first) else { return Ok((found, next)) };
         each_block(tables, Bound::Included(&first), |block| {
@@ -278,7 +279,8 @@ mod tests {
 
     impl Busy {
         fn run(&mut self, seconds: u64, retention: Retention) {
-            let (scratch, mut emitted) = (Scratch::default(), Emitted::default());
+            let scratch = Scratch::default();
+            let mut emitted = Emitted::default();
             let mut tables = Tables::new(&mut self.rows, &scratch, NAMESPACE);
             for _ in 0..10 * seconds {
                 self.revision += 1;
@@ -310,7 +312,8 @@ mod tests {
 
     #[test]
     fn the_size_limits_young_events() {
-        let (mut busy, retention) = (Busy::default(), Retention { ms: 60_000, bytes: 2 << 20 });
+        let mut busy = Busy::default();
+        let retention = Retention { ms: 60_000, bytes: 2 << 20 };
         busy.run(9, retention);
         assert!(
             (1 << 20..=2 << 20).contains(&(busy.kept.bytes + BLOCK_BYTES)) && busy.kept.events > MAX_EVENTS

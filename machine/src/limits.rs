@@ -165,12 +165,17 @@ impl Machine {
         let fits_reserve = uses_reserve
             && service.name() == LOCKS_SERVICE
             && reached.is_some_and(|limit| overdraft.of_locks <= state_size::reserve(limit));
-        if let Some(body) = call.command.filter(|_| !fits_reserve) {
+        if let Some(body) = call.command
+            && !fits_reserve
+        {
             let may_grow = || {
                 service.runs_when_full(body)
                     || self.versions.cluster >= VERSION_4 && service.frees_space(body)
             };
-            if let Some(limit) = exceeded.filter(|_| growth.total > allowed_growth && !may_grow()) {
+            if let Some(limit) = exceeded
+                && growth.total > allowed_growth
+                && !may_grow()
+            {
                 return Ok(Err(state_size::refusal(bytes, limit).into()));
             }
             // A command cannot grow the data for ever if it adds no row, or only changes what a client holds.
@@ -237,7 +242,9 @@ impl Machine {
         growth: &Growth,
     ) -> Result<(), Damage> {
         draft::commit(rows, changes)?;
-        if let Some(count) = self.state_size.as_mut().filter(|_| growth.counted != 0) {
+        if let Some(count) = self.state_size.as_mut()
+            && growth.counted != 0
+        {
             count.add(growth)?;
             self.store_state_size(rows)?;
         }

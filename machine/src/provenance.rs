@@ -272,7 +272,8 @@ mod tests {
 
     #[test]
     fn the_fork_of_a_parent_does_not_count_after_a_restore_by_an_older_release() {
-        let (mut rows, scratch) = (MemRows::default(), Scratch::default());
+        let mut rows = MemRows::default();
+        let scratch = Scratch::default();
         let mut tables = Tables::new(&mut rows, &scratch, "system");
         let fork = Fork {
             role: Role::Successor,

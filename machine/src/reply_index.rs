@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_list_is_read_once_however_many_replies_are_looked_up() {
-        let (mut index, mut list) = (ReplyIndex::default(), Vec::new());
+        let mut index = ReplyIndex::default();
+        let mut list = Vec::new();
         for sequence in [5_u64, 2, 9, 3] {
             assert_eq!(index.find(&list, sequence), Ok(None));
             codec::push_item(&(sequence, sequence + 1, codec::Raw(b"reply")), &mut list);

@@ -220,8 +220,10 @@ impl ReplyRows {
     /// The directory of a session that has rows. Reads it from the rows if it is not in memory.
     fn directory(&mut self, tables: &Tables<'_>, id: u64) -> Result<&mut Directory, CodecError> {
         if !self.directories.contains_key(&id) {
-            let (mut directory, mut read) = (Directory::new(), Ok(()));
-            let (from, to) = ((id, 0), (id, u64::MAX));
+            let mut directory = Directory::new();
+            let mut read = Ok(());
+            let from = (id, 0);
+            let to = (id, u64::MAX);
             tables.range(&REPLIES, (Bound::Included(&from), Bound::Included(&to)), |_, list| {
                 match Row::of(&list) {
                     Ok(row) => directory.push(row),
@@ -246,7 +248,8 @@ pub(super) fn remove_all(tables: &mut Tables<'_>, id: u64, session: &Session) {
         return;
     }
     let mut rows = Vec::with_capacity(session.rows as usize);
-    let (from, to) = ((id, 0), (id, u64::MAX));
+    let from = (id, 0);
+    let to = (id, u64::MAX);
     tables.range(&REPLIES, (Bound::Included(&from), Bound::Included(&to)), |key, _| {
         rows.push(key);
         ControlFlow::Continue(())

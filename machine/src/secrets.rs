@@ -42,7 +42,8 @@ pub fn refuse(what: &str, text: &str) -> Result<(), String> {
 /// assert_eq!(quorate_machine::secrets::redact(text), "there is no token q1.[redacted].");
 /// ```
 pub fn redact(text: &str) -> Cow<'_, str> {
-    let (mut clean, mut rest) = (String::new(), text);
+    let mut clean = String::new();
+    let mut rest = text;
     while let Some(token) = find(rest.as_bytes()) {
         clean.extend([&rest[..token.start], REDACTED]);
         rest = &rest[token.end..];

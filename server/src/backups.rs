@@ -115,7 +115,8 @@ impl Backups {
         backups.node.read_probes_with(Arc::<Self>::downgrade(&backups));
         let follower = Arc::clone(&backups);
         task::spawn_restarting("scheduled backups", move || {
-            let (backups, mut stop) = (Arc::clone(&follower), stop.clone());
+            let backups = Arc::clone(&follower);
+            let mut stop = stop.clone();
             async move {
                 tokio::select! {
                     _ = stop.wait_for(|stop| *stop) => {}
@@ -152,7 +153,8 @@ impl Backups {
 
     /// Like [`Self::destination`], for a schedule that is already set: an odd name must not end its backups.
     async fn open(&self, to: &str) -> Result<Location> {
-        let (text, credentials) = (to.to_owned(), self.credentials.clone());
+        let text = to.to_owned();
+        let credentials = self.credentials.clone();
         let opened = self.node.state().blocking().run(move || Location::open(&text, &credentials)).await;
         let location = opened.map_err(BackupError::Local)??;
         let data = fs::canonicalize(self.node.state().dir()).await.map_err(BackupError::Local)?;

@@ -230,7 +230,8 @@ pub(crate) struct Verified<'a> {
 impl<'a> Verified<'a> {
     /// Checks the file, as [`verify`] does.
     pub(crate) fn new(fs: &'a dyn FileSystem, path: &'a Path) -> io::Result<Self> {
-        let (wanted, mut separates_values) = (VERSIONS.prefix(SYSTEM_SERVICE), false);
+        let wanted = VERSIONS.prefix(SYSTEM_SERVICE);
+        let mut separates_values = false;
         let mut size = DataSize::default();
         let meta = read_rows(fs.open(path, Open::READ)?, |rows| {
             size = rows.iter().map(|(key, value)| DataSize::of(key, Some(value))).fold(size, DataSize::plus);
@@ -254,7 +255,8 @@ impl<'a> Verified<'a> {
     /// Adds each row to `inventory`.
     pub(crate) fn move_to(&self, store: &dyn Store, inventory: &mut Inventory) -> io::Result<FlushMeta> {
         let file = self.fs.open(self.path, Open::WRITE)?;
-        let (mut freed, mut step) = (0, 0);
+        let mut freed = 0;
+        let mut step = 0;
         self.load(store, |rows| {
             for (key, value) in rows {
                 inventory.add(key, value);
@@ -413,7 +415,9 @@ mod tests {
 
     #[test]
     fn a_large_file_reaches_the_disk_in_steps() {
-        let (disk, path, step) = (SimDisk::new(1), Path::new("/file"), vec![7; SYNC_BYTES]);
+        let disk = SimDisk::new(1);
+        let path = Path::new("/file");
+        let step = vec![7; SYNC_BYTES];
         let fs = disk.boot().fs;
         let mut out = SyncedInSteps { file: fs.open(path, Open::REPLACE).unwrap(), unsynced: 0 };
         files::sync_parent(&*fs, path).unwrap();

@@ -7,7 +7,8 @@ use super::{Entries, Part};
 /// Returns whether `input` is a line with the names of parts, and then a part before its compression.
 pub fn run(input: &[u8]) -> bool {
     let Some(end) = input.iter().position(|byte| *byte == b'\n') else { return false };
-    let (names, plain) = (String::from_utf8_lossy(&input[..end]), &input[end + 1..]);
+    let names = String::from_utf8_lossy(&input[..end]);
+    let plain = &input[end + 1..];
     let parts = names.split(' ').filter_map(|path| path.split_once('/'));
     let mut parts = Vec::from_iter(parts.filter_map(|(day, name)| Part::parse(day, name, 1)));
     parts.sort_unstable();

@@ -49,10 +49,12 @@ impl Mock {
         let url =
             format!("http{}://{}", if tls.is_some() { "s" } else { "" }, listener.local_addr().unwrap());
         let mock = Arc::new(Self { url, objects: Mutex::default(), fate: Box::new(fate) });
-        let (served, tls) = (Arc::clone(&mock), tls.map(Arc::new));
+        let served = Arc::clone(&mock);
+        let tls = tls.map(Arc::new);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (mock, tls) = (Arc::clone(&served), tls.clone());
+                let mock = Arc::clone(&served);
+                let tls = tls.clone();
                 std::thread::spawn(move || match tls {
                     Some(tls) => mock.serve(StreamOwned::new(ServerConnection::new(tls).unwrap(), stream)),
                     None => mock.serve(stream),
@@ -106,7 +108,8 @@ impl Mock {
     }
 
     fn perform(&self, method: &str, url: &Url, is_conditional: bool, body: Vec<u8>) -> (u16, Vec<u8>) {
-        let (mut objects, path) = (self.objects.lock().unwrap(), url.path());
+        let mut objects = self.objects.lock().unwrap();
+        let path = url.path();
         let prefix = url.query_pairs().find(|(name, _)| name == "prefix").map(|(_, prefix)| prefix);
         match (method, prefix) {
             ("GET", Some(prefix)) => (200, list(&objects, &prefix).into()),
@@ -128,7 +131,8 @@ impl Mock {
 }
 
 fn list(objects: &BTreeMap<String, Vec<u8>>, prefix: &str) -> String {
-    let (mut xml, mut folders) = ("<ListBucketResult>".to_owned(), BTreeSet::new());
+    let mut xml = "<ListBucketResult>".to_owned();
+    let mut folders = BTreeSet::new();
     for name in objects.keys().filter_map(|path| path.strip_prefix("/bucket/")?.strip_prefix(prefix)) {
         match name.split_once('/') {
             Some((folder, _)) => folders.extend([folder]),

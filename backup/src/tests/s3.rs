@@ -119,7 +119,8 @@ async fn a_certificate_is_trusted_only_with_the_ca_bundle() {
     let error = probe_error(&mock.url, &[]).await;
     assert!(error.contains("invalid peer certificate"), "{error}");
 
-    let (bundle, der) = (tempfile::NamedTempFile::new().unwrap(), BASE64_STANDARD.encode(issued.cert.der()));
+    let bundle = tempfile::NamedTempFile::new().unwrap();
+    let der = BASE64_STANDARD.encode(issued.cert.der());
     let pem = format!("\u{feff}-----BEGIN CERTIFICATE-----\r\n{der}\r\n-----END CERTIFICATE-----\r\n");
     std::fs::write(&bundle, pem).unwrap();
     open(&mock.url, &[("AWS_CA_BUNDLE", bundle.path().to_str().unwrap())]).unwrap().probe(1).await.unwrap();

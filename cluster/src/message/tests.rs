@@ -288,10 +288,11 @@ fn health_report() -> HealthReport {
 #[test]
 fn the_messages_of_a_founding_keep_their_bytes() {
     let info = NodeInfo { name: "a".to_owned(), url: "u".to_owned(), peer: "p".to_owned(), witness: false };
-    let (member, origin) =
-        (InitialMember { nonce: Nonce(5), info }, Some(Origin { cluster_id: "c".to_owned(), revision: 9 }));
+    let member = InitialMember { nonce: Nonce(5), info };
+    let origin = Some(Origin { cluster_id: "c".to_owned(), revision: 9 });
     let view = Some(View { waits: vec![WaitId(6)], origin: Ok(origin.clone()) });
-    let (peers, versions) = (vec!["p".to_owned()], Versions::default());
+    let peers = vec!["p".to_owned()];
+    let versions = Versions::default();
     let candidate = Candidate {
         member: member.clone(),
         wait: WaitId(6),
@@ -311,7 +312,8 @@ fn the_messages_of_a_founding_keep_their_bytes() {
         first_node_id: None,
         replaced: None,
     };
-    let (member, origin) = ((5_u8, "a", "u", "p", false), Some(("c", 9_u8)));
+    let member = (5_u8, "a", "u", "p", false);
+    let origin = Some(("c", 9_u8));
     assert_eq!(
         codec::encode(&Standing::Empty(Box::new(candidate))),
         codec::encode(&(0_u8, member, 6_u8, vec!["p"], versions, Some((vec![6_u8], 0_u8, origin))))
@@ -403,7 +405,8 @@ fn hex(bytes: &[u8]) -> String {
 fn two_builds_use_the_newest_version_that_both_support() {
     let build = |oldest, newest| Hello { oldest, newest, ..hello() };
     for (other, common) in [((4, 5), Some(5)), ((5, 9), Some(5)), ((1, 4), Some(4)), ((6, 7), None)] {
-        let (this, other) = (build(4, 5), build(other.0, other.1));
+        let this = build(4, 5);
+        let other = build(other.0, other.1);
         assert_eq!([this.common_version(&other), other.common_version(&this)], [common; 2], "{other:?}");
     }
 }
@@ -436,8 +439,8 @@ fn every_message_may_have_an_extension_of_a_later_build() {
 fn the_optional_ports_are_an_extension_of_the_status() {
     let ports = OptionalPorts { redis: None, sentinel: Some(([10, 0, 0, 1], 7).into()) };
     let answer = |status| Ok(Reply::Status(Box::new(status)));
-    let (plain, extended) =
-        (encode_answer(&answer(status())), encode_answer(&answer(NodeStatus { ports, ..status() })));
+    let plain = encode_answer(&answer(status()));
+    let extended = encode_answer(&answer(NodeStatus { ports, ..status() }));
     assert_eq!(plain, codec::encode(&answer(status())));
     assert_eq!(extended, [&plain[..], &[b'+', 1, 8, 0, 1, 0, 10, 0, 0, 1, 7]].concat());
     assert!(matches!(decode_answer(&extended), Ok(Ok(Reply::Status(status))) if status.ports == ports));
@@ -489,7 +492,9 @@ fn raft_messages_have_the_bytes_of_the_first_release() {
         }
     }
 
-    let (entry, last_log_id, later) = (log_id(2, 7), Some(log_id(3, 8)), Vote::new(4, 2));
+    let entry = log_id(2, 7);
+    let last_log_id = Some(log_id(3, 8));
+    let later = Vote::new(4, 2);
     let bytes = [
         (codec::encode(&HeartbeatReply::Success), codec::encode(&0_u32)),
         (codec::encode(&HeartbeatReply::PartialSuccess(last_log_id)), codec::encode(&(1_u32, last_log_id))),

@@ -133,7 +133,10 @@ impl Node {
         let lanes = Arc::new(Lanes::new(network));
         let lifecycle = Arc::new(Lifecycle::new(core.clone()));
         if let Some(predecessor) = predecessor {
-            let (core, lanes, own, state) = (core.clone(), lanes.clone(), lifecycle.clone(), state.clone());
+            let core = core.clone();
+            let lanes = lanes.clone();
+            let own = lifecycle.clone();
+            let state = state.clone();
             lifecycle.run("stopping the old cluster", async move {
                 if let Some(original) = predecessor.stop_servers(&core, &lanes).await {
                     own.fail(CopyMark::set(&state, core.id, original).await);

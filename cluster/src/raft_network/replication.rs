@@ -40,7 +40,8 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     pub(super) fn new(link: &'a mut Link, requests: S) -> Box<Self> {
         // openraft drops a stream at its first conflict, and must not get the other replies.
         link.pipeline().abandon();
-        let (mut laggards, target) = (link.network.laggards.subscribe(), link.target);
+        let mut laggards = link.network.laggards.subscribe();
+        let target = link.target;
         let lags = Box::pin(async move {
             while laggards.changed().await.is_ok() && !laggards.borrow().contains(&target) {}
         });
@@ -56,7 +57,8 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
                 Ok(Ok(reply)) => reply?,
                 Ok(Err(error)) => Err(replication.link.error(RPCTypes::AppendEntries, error)),
                 Err(panic) => {
-                    let (peer, cause) = (&replication.link.endpoint.peer, panic_text(&*panic));
+                    let peer = &replication.link.endpoint.peer;
+                    let cause = panic_text(&*panic);
                     tracing::error!(peer, cause, "replication panicked, retrying");
                     Err(Unreachable::from_string(cause).into())
                 }

@@ -82,7 +82,8 @@ impl Link {
         }
         let (path, meta) = written.map_err(unreadable)?;
         let blocking = state.blocking();
-        let (fs, opened) = (Arc::clone(state.fs()), path.clone());
+        let fs = Arc::clone(state.fs());
+        let opened = path.clone();
         let opening =
             blocking.run(move || fs.open(&opened, Open::READ).and_then(|file| Ok((file.size()?, file))));
         let (size, mut file) = opening.await.flatten().map_err(unreadable)?;
@@ -126,7 +127,8 @@ impl Link {
             if last && matches!(&reply, Err(CallError::Peer(e)) if e.code != Code::DiskFull) {
                 // The receiver has checked the file. In case it is damaged here, remove it, so that
                 // the next attempt writes a new one.
-                let (fs, removed) = (Arc::clone(state.fs()), path.clone());
+                let fs = Arc::clone(state.fs());
+                let removed = path.clone();
                 let _ = blocking.run(move || fs.remove_file(&removed)).await;
             }
             match reply.map_err(|e| streaming(self.error(RPCTypes::InstallSnapshot, e)))? {

@@ -121,7 +121,8 @@ impl Frame {
         let Some(mut length) = buffer.get(..4) else {
             return Ok(None);
         };
-        let (length, prefix) = (length.get_u32_le() as usize, &buffer[..]);
+        let length = length.get_u32_le() as usize;
+        let prefix = &buffer[..];
         if !(HEADER..=MAX_FRAME).contains(&length) {
             if prefix.starts_with(b"HTTP") {
                 let text = "the peer answers in HTTP: this is its client address (--listen), not its peer \
@@ -290,7 +291,8 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         let Some(header) = self.buffer.get(..PREFIX + HEADER) else {
             return Ok(());
         };
-        let (mut length, cluster) = (&header[..4], &header[PREFIX + 10..][..16]);
+        let mut length = &header[..4];
+        let cluster = &header[PREFIX + 10..][..16];
         let length = length.get_u32_le() as usize;
         if length <= UNKNOWN_PEER_FRAME || cluster == own_cluster {
             return Ok(());
@@ -319,7 +321,8 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
     /// send.
     pub fn large(&self) -> Option<(NodeId, usize)> {
         let header = self.buffer.get(..PREFIX + HEADER)?;
-        let (mut length, mut from) = (&header[..4], &header[PREFIX + 26..][..8]);
+        let mut length = &header[..4];
+        let mut from = &header[PREFIX + 26..][..8];
         let large = length.get_u32_le() as usize > UNKNOWN_PEER_FRAME;
         large.then(|| (from.get_u64_le(), self.buffer.len()))
     }

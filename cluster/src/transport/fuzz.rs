@@ -34,7 +34,8 @@ pub fn samples() -> Vec<Vec<u8>> {
             _ => return None,
         };
         let content = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).ok());
-        let (route, mut bytes) = (Route { cluster: NO_CLUSTER, from: 1, to: 2 }, Vec::new());
+        let route = Route { cluster: NO_CLUSTER, from: 1, to: 2 };
+        let mut bytes = Vec::new();
         Frame { kind, id: 3, route, content: content.collect::<Option<_>>()? }.encode_into(&mut bytes);
         Some(bytes)
     };

@@ -125,7 +125,8 @@ impl Lane {
     /// # Errors
     /// [`CallError::Unreachable`] when too many requests are waiting.
     pub fn send(&self, kind: Kind, request: &Request) -> Result<PendingReply, CallError> {
-        let (id, endpoint) = (self.next_id.fetch_add(1, Ordering::Relaxed), &self.shared.endpoint);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let endpoint = &self.shared.endpoint;
         let frame = Frame { kind, id, route: endpoint.route, content: encode_request(request).into() };
         let (reply, receiver) = oneshot::channel();
         let sent = self.outbox.try_send(Outgoing { frame, reply });
@@ -176,7 +177,8 @@ impl Worker {
             // unreachable for ever.
             let ended = AssertUnwindSafe(self.connect(first)).catch_unwind().await;
             let error = ended.unwrap_or_else(|panic| {
-                let (peer, cause) = (&self.shared.endpoint.peer, panic_text(&*panic));
+                let peer = &self.shared.endpoint.peer;
+                let cause = panic_text(&*panic);
                 tracing::error!(peer, cause, "peer connection panicked, reconnecting");
                 self.shared.endpoint.lost(cause)
             });

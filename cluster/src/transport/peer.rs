@@ -100,7 +100,8 @@ mod tests {
     }
 
     fn server(node_id: NodeId, name: &str) -> Peer {
-        let (cluster, name) = ("0".repeat(32), name.to_owned());
+        let cluster = "0".repeat(32);
+        let name = name.to_owned();
         Peer::Server(Subject { cluster, role: Role::Server, node_id, name, hosts: Vec::new() })
     }
 

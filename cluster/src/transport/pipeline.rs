@@ -74,7 +74,8 @@ impl<T> Pipeline<T> {
                 deadline: Box::pin(sleep(REPLY_TIMEOUT)),
             }),
         };
-        let (id, writer) = (open.answered + open.in_flight.len() as u64 + 1, &mut open.connection.writer);
+        let id = open.answered + open.in_flight.len() as u64 + 1;
+        let writer = &mut open.connection.writer;
         let before = writer.len();
         writer.push_message(Kind::Ordered, id, self.endpoint.route, &Request::StreamAppend(append));
         open.in_flight.push_back((tag, writer.len() - before));

@@ -143,8 +143,10 @@ pub(super) async fn serve_at_most<H: Handler>(
             _ = stop.wait_for(|stop| *stop) => return,
             permit = Arc::clone(&permits).acquire_owned() => permit,
         };
-        let (handler, mut stop) = (Arc::clone(&handler), stop.clone());
-        let (acceptor, refusals) = (acceptor.clone(), Arc::clone(&refusals));
+        let handler = Arc::clone(&handler);
+        let mut stop = stop.clone();
+        let acceptor = acceptor.clone();
+        let refusals = Arc::clone(&refusals);
         let (slot, ended) = slots.admit(number);
         standby::spawn(async move {
             let _permit = permit;
@@ -240,8 +242,10 @@ async fn answer_requests<H: Handler>(
     slot: &ConnectionSlot,
 ) -> io::Result<()> {
     let may_send_large = |from| peer.may_be_member(from) && handler.knows(from);
-    let (mut reader, mut writer) = (RequestReader::new(frames, slot), ReplyWriter::new(writer));
-    let (mut appends, mut tasks) = (Appends::new(&**handler), FuturesUnordered::<JoinHandle<Frame>>::new());
+    let mut reader = RequestReader::new(frames, slot);
+    let mut writer = ReplyWriter::new(writer);
+    let mut appends = Appends::new(&**handler);
+    let mut tasks = FuturesUnordered::<JoinHandle<Frame>>::new();
     loop {
         let has_room = appends.has_room() && tasks.len() < MAX_REQUESTS;
         let frame = tokio::select! {

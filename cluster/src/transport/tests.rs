@@ -116,7 +116,8 @@ impl Server {
     async fn start_with(acceptor: Option<PeerAcceptor>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (handler, stop) = (Arc::new(Gate::default()), watch::Sender::new(false));
+        let handler = Arc::new(Gate::default());
+        let stop = watch::Sender::new(false);
         let gate = Arc::clone(&handler.open);
         tokio::spawn(serve(listener, acceptor, LOCAL, handler, stop.subscribe()));
         Self { address, gate, stop }
@@ -140,7 +141,8 @@ async fn a_quick_request_overtakes_a_slow_one() {
 #[tokio::test]
 async fn cluster_and_target_are_checked_on_every_request() {
     let server = Server::start().await;
-    let (other, nobody) = ([8; 16], [0; 16]);
+    let other = [8; 16];
+    let nobody = [0; 16];
     let join =
         || Request::Join(JoinRequest { info: NodeInfo::default(), services: Vec::new(), former: None });
     let mixed_up = Some("two clusters' addresses are mixed up");

@@ -45,7 +45,8 @@ pub(super) fn end_all(tables: &mut Tables<'_>, id: u64) {
 }
 
 fn old_secrets(tables: &Tables<'_>, id: u64) -> Vec<(Hash, Millis)> {
-    let (first, last) = ((id, Hash([0; 32])), (id, Hash([u8::MAX; 32])));
+    let first = (id, Hash([0; 32]));
+    let last = (id, Hash([u8::MAX; 32]));
     let mut found = Vec::new();
     tables.range(&GRACES, (Bound::Included(&first), Bound::Included(&last)), |(_, hash), deadline| {
         found.push((hash, deadline));

@@ -149,7 +149,8 @@ mod tests {
         let check =
             |service, names, level| ada.check(service, names, level).map_err(|missing| missing.to_string());
         let missing = |text: &str| Err(text.to_owned());
-        let (own, other) = (Names::Prefix("hits/a"), Names::Prefix("hit"));
+        let own = Names::Prefix("hits/a");
+        let other = Names::Prefix("hit");
         assert_eq!(check("counter", own, Level::Write), Ok(()));
         assert_eq!(check("counter", own, Level::Read), Ok(()));
         assert_eq!(check("counter", own, Level::Admin), missing("counter:hits/a*=admin"));

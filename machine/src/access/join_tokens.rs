@@ -57,7 +57,8 @@ pub(super) fn end_of(tables: &mut Tables<'_>, admin: Option<u64>, at: &At) {
         let creator = tables.get(&CREATORS, &Hash(hash));
         if admin.zip(creator).is_none_or(|(admin, creator)| admin == creator) {
             forget(tables, Hash(hash), Some(expires));
-            let (act, subject) = ("revoke_server_token".to_owned(), join_token_name(&hash));
+            let act = "revoke_server_token".to_owned();
+            let subject = join_token_name(&hash);
             record(tables, Act { revision: at.revision, time: at.time, by: String::new(), act, subject });
         }
     }

@@ -331,7 +331,8 @@ pub(super) fn apply(
         return Err(Refusal::new("not_secured", text));
     }
     let (act, subject) = command.describe();
-    let (act, by) = (act.to_owned(), name_of(tables, at.principal).unwrap_or_default());
+    let act = act.to_owned();
+    let by = name_of(tables, at.principal).unwrap_or_default();
     let mut reply = AccessReply::Done;
     let is_new = match command {
         AccessCommand::SetAuthority(authority) => {
@@ -670,7 +671,8 @@ fn record(tables: &mut Tables<'_>, act: Act) {
 
 /// Ends the tokens that have expired.
 pub(super) fn tick(tables: &mut Tables<'_>, at: &At) {
-    let (revision, time) = (at.revision, at.time);
+    let revision = at.revision;
+    let time = at.time;
     let mut due = Vec::new();
     let last = (time, Hash([u8::MAX; 32]));
     tables.range(&DEADLINES, (Bound::Unbounded, Bound::Included(&last)), |key, ()| {
@@ -807,7 +809,8 @@ mod tests {
 
     #[test]
     fn the_encoding_of_commands_is_pinned() {
-        let (name, hash) = ("ada".to_owned(), [7; 32]);
+        let name = "ada".to_owned();
+        let hash = [7; 32];
         let allow: Vec<Grant> = vec!["counter:a*=write".parse().unwrap()];
         let authority = Authority { certificates: vec![vec![1, 2]], sealed_key: vec![3] };
         let note = AccessCommand::Note { act: "x".to_owned(), subject: "y".to_owned() };

@@ -82,7 +82,9 @@ impl Machine {
             let refusal = Refusal::of(KEEPS_CHANGES).with_status(400).rendered(refusal_text);
             return Ok(DeltaResult::Refused(envelope::refusal_at(index, refusal).into()));
         }
-        let (mark, state_size, extra_ids) = (self.emitted.mark(), self.state_size.clone(), self.extra_ids);
+        let mark = self.emitted.mark();
+        let state_size = self.state_size.clone();
+        let extra_ids = self.extra_ids;
         let overdraft = self.overdraft;
         let mut draft = Draft { rows: &*rows, changes: Changes::new() };
         let mut result = self.run_on_draft(&mut draft, calls, step)?;
@@ -124,7 +126,9 @@ impl Machine {
         calls: &[Call<'_>],
         step: &dyn Fn(),
     ) -> Result<DeltaResult, ApplyError> {
-        let (mut replies, mut reply_bytes, spent) = (Vec::with_capacity(calls.len()), 0, self.budget.total());
+        let mut replies = Vec::with_capacity(calls.len());
+        let mut reply_bytes = 0;
+        let spent = self.budget.total();
         let metered = self.meter.total();
         for (index, call) in calls.iter().enumerate() {
             step();

@@ -255,7 +255,8 @@ mod tests {
     fn parameters_are_converted_to_their_types() {
         assert_eq!(read("all", ""), Ok(Query::All));
         let all = read("some", "state=ready&limit=7&name=a%20b+c&old=true");
-        let (state, name) = (Some(State::Ready), Some("a b c".to_owned()));
+        let state = Some(State::Ready);
+        let name = Some("a b c".to_owned());
         assert_eq!(all, Ok(Query::Some { state, limit: Some(7), name, old: Some(true) }));
     }
 

@@ -93,7 +93,8 @@ struct Pending {
 impl Pending {
     fn new(to: String, archive: Archive, after: End) -> Self {
         let part = Part { first: after.revision + 1, last: after.revision, time_ms: 0, bytes: 0 };
-        let (entries, begun) = (Entries::default(), Instant::now());
+        let entries = Entries::default();
+        let begun = Instant::now();
         Self {
             to,
             archive,
@@ -198,7 +199,9 @@ impl Backups {
     }
 
     pub(super) async fn follow_log(&self) {
-        let (mut pending, mut last, failures) = (None, Last::default(), Repeated::every(REPORT));
+        let mut pending = None;
+        let mut last = Last::default();
+        let failures = Repeated::every(REPORT);
         loop {
             self.node.elected_after(0).await;
             if timeout(POLL, self.until_writer()).await.is_ok() {
@@ -377,10 +380,13 @@ impl Backups {
     /// Begins the archive at the current entry: for the first time, or after a gap that follows `end`.
     async fn skip(&self, end: Option<End>) -> Result<()> {
         let applied = self.node.state().applied().borrow().clone();
-        let (index, revision) = (applied.log_id.map_or(0, |id| id.index), applied.revision);
+        let index = applied.log_id.map_or(0, |id| id.index);
+        let revision = applied.revision;
         let to = End { index, revision, time: end.map_or_else(|| self.node.wall(), |end| end.time) };
         let has_moved = self.advance(Advance { from: end.map(|end| end.index), to, skips: true }).await?;
-        if let Some(End { revision: after, .. }) = end.filter(|_| has_moved) {
+        if let Some(End { revision: after, .. }) = end
+            && has_moved
+        {
             tracing::error!(after, through = revision, "archive has a gap, a full backup follows");
             self.record_archive_failure(&format!(
                 "the archive lacks revisions {} to {revision}; a full backup follows",

@@ -111,7 +111,9 @@ impl Backups {
         *cache = ManifestCache::of(&listing);
         let own = listing.line(self.node.cluster_id());
         let is_destination = scheduled.as_ref().is_some_and(|to| location.is_named_by(to));
-        if let Some(own) = own.filter(|_| is_destination) {
+        if let Some(own) = own
+            && is_destination
+        {
             let checked = match self.has_foreign_object(own).await? {
                 true => Err(self.conflict(&location, own.end().revision)),
                 false => self.check_history(&location, own.scheduled_end()).await,

@@ -34,8 +34,9 @@ impl Source {
     pub(super) async fn tables(node: &Node) -> Result<(Self, FlushMeta), BackupError> {
         let (input, pipe) = net::UnixStream::pair()?;
         pipe.set_nonblocking(true)?;
-        let (pipe, state, (begun, flushed)) =
-            (UnixStream::from_std(pipe)?, node.state().clone(), oneshot::channel());
+        let pipe = UnixStream::from_std(pipe)?;
+        let state = node.state().clone();
+        let (begun, flushed) = oneshot::channel();
         let writer = tokio::spawn(async move {
             let writing = state.read_flushed(move |rows, meta| {
                 // Without a receiver, the pipe is closed too.

@@ -303,7 +303,8 @@ impl<'a> History<'a> {
 impl Entry {
     /// Returns `None` unless the entries have the revisions of `part`.
     fn number(entries: Vec<Bytes>, part: Part) -> Option<Vec<Self>> {
-        let (mut numbered, mut last) = (Vec::new(), part.first - 1);
+        let mut numbered = Vec::new();
+        let mut last = part.first - 1;
         for bytes in entries {
             let (deltas, time_ms) = EntryReader::new(&bytes).map(|it| (it.left() as u64, it.time())).ok()?;
             let first = last.checked_add(1)?;

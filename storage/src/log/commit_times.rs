@@ -58,7 +58,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_append_is_measured_once_unless_it_is_truncated() {
-        let (mut times, mut waited, begun) = (CommitTimes::default(), Vec::new(), Instant::now());
+        let mut times = CommitTimes::default();
+        let mut waited = Vec::new();
+        let begun = Instant::now();
         for last in [1, 3, 5] {
             times.appended(last, Instant::now());
             advance(Duration::from_millis(10)).await;

@@ -168,7 +168,8 @@ impl OldLog {
     /// Checks that no entry is missing.
     fn check_complete(&self) -> io::Result<()> {
         let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-        let (from, to) = (next(self.extent.purged), next(self.extent.last));
+        let from = next(self.extent.purged);
+        let to = next(self.extent.last);
         match self.entries.keys().copied().eq(from..to) {
             true => Ok(()),
             false => Err(damaged(format!("some of the entries from {from} on are missing in the log"))),
@@ -200,7 +201,8 @@ fn read_record(bytes: &mut &[u8]) -> io::Result<Record> {
         5 => {
             let [_version] = take(bytes)?;
             let vote = optional(bytes, read_vote)?;
-            let (last, committed) = (optional(bytes, read_id)?, optional(bytes, read_id)?);
+            let last = optional(bytes, read_id)?;
+            let committed = optional(bytes, read_id)?;
             let purged = optional(bytes, read_id)?;
             let [_no_user_data] = take(bytes)?;
             Record::State(Extent { vote, last, committed, purged })
@@ -232,7 +234,8 @@ fn read_payload(bytes: &mut &[u8]) -> io::Result<Payload> {
 
 fn read_vote(bytes: &mut &[u8]) -> io::Result<Vote> {
     let [_version] = take(bytes)?;
-    let (term, node) = (u64::from_be_bytes(take(bytes)?), u64::from_be_bytes(take(bytes)?));
+    let term = u64::from_be_bytes(take(bytes)?);
+    let node = u64::from_be_bytes(take(bytes)?);
     let [committed] = take(bytes)?;
     Ok(Vote { leader_id: RaftLeaderId::new(term, node), committed: committed != 0 })
 }

@@ -127,7 +127,8 @@ impl SyncCallback {
         mark: LogMark,
         waiters: Vec<IOFlushed<TypeConfig>>,
     ) -> Self {
-        let (progress, log) = (Arc::clone(&log.progress), Arc::downgrade(log));
+        let progress = Arc::clone(&log.progress);
+        let log = Arc::downgrade(log);
         Self { progress, log, upto, mark, waiters, sent: false }
     }
 

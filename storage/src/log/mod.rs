@@ -220,7 +220,8 @@ impl DeltaLog {
     /// The first and last index that can be read, or `None` if the log is empty.
     pub fn range(&self) -> Option<(u64, u64)> {
         let Extent { purged, last, .. } = self.inner.lock().log.extent();
-        let (first, last) = (purged.map_or(0, |id| id.index + 1), last?.index);
+        let first = purged.map_or(0, |id| id.index + 1);
+        let last = last?.index;
         (first <= last).then_some((first, last))
     }
 

@@ -164,7 +164,8 @@ pub(super) fn replace(
     aside: &str,
     write: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (log, new) = (dir.join(DIR), dir.join(aside));
+    let log = dir.join(DIR);
+    let new = dir.join(aside);
     if fs.exists(&new)? {
         fs.remove_dir_all(&new)?;
     }

@@ -117,7 +117,9 @@ pub(super) fn newest_mark(fs: &dyn FileSystem, dir: &Path, flushed: &LogMark) ->
 fn check_end(tail: &Tail, wanted: &LogMark) -> io::Result<()> {
     if tail.reached.end < wanted.end {
         sometimes::LOST_TAIL.reach();
-        let (file, reached, damage) = (tail.file.clone(), tail.reached.clone(), tail.damage.clone());
+        let file = tail.file.clone();
+        let reached = tail.reached.clone();
+        let damage = tail.damage.clone();
         let lost = LostTail { file, offset: tail.offset, reached, wanted: wanted.clone(), damage };
         return Err(io::Error::new(io::ErrorKind::InvalidData, lost));
     }

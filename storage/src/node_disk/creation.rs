@@ -114,7 +114,8 @@ async fn write_first_entries(
 ) -> io::Result<()> {
     let (mut log, _) = medium.open_log(dir, &LogOptions::default(), &LogMark::default())?;
     if let Some(founding) = founding {
-        let (membership, commands) = (founding.membership(identity.node_id)?, founding.commands);
+        let membership = founding.membership(identity.node_id)?;
+        let commands = founding.commands;
         // The same entry as openraft's `initialize` writes: index 0 of term 0, committed by the
         // first leader.
         let mut entries = vec![Entry { log_id: log_id(0, 0), payload: Payload::Membership(membership) }];

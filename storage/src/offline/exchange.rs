@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn after_each_step_the_directory_is_fenced_and_another_process_can_continue() {
-        let (dir, old) = (tempfile::tempdir().unwrap(), OldCluster::default());
+        let dir = tempfile::tempdir().unwrap();
+        let old = OldCluster::default();
         let exchange = || Exchange::new(dir.path());
         let successor = exchange().prepare().unwrap().to_owned();
         fs::create_dir_all(&successor).unwrap();

@@ -120,8 +120,8 @@ impl Inspection {
             // The cluster has removed this server while it was away. Its tables are still needed.
             own_info = info_in(&committed_membership);
         }
-        let (term, checkpoints) =
-            (mark.vote.map_or(0, |vote| vote.leader_id.term), state.checkpoints().borrow().clone());
+        let term = mark.vote.map_or(0, |vote| vote.leader_id.term);
+        let checkpoints = state.checkpoints().borrow().clone();
         Ok(Self {
             identity,
             fence,

@@ -108,7 +108,9 @@ impl Successor {
         let node_id = identity.node_id;
         assert_eq!(founding.others.keys().fold(node_id, |least, id| least.min(*id)), self.node_id);
         machine.apply(&mut rows, &encode_entry(0, &founding.commands)).map_err(cannot_run)?;
-        let (revision, time, first) = (machine.revision(), machine.time(), log_id(TERM, 1));
+        let revision = machine.revision();
+        let time = machine.time();
+        let first = log_id(TERM, 1);
         let writing = async {
             let (mut log, _) = medium.open_log(&dir, &LogOptions::default(), &LogMark::default())?;
             log.save_vote(&Vote::new(TERM, node_id)).await?;

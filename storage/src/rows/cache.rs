@@ -80,7 +80,8 @@ impl Changes {
 
 impl RowCache {
     pub(super) fn new(budget: usize) -> Self {
-        let (live, frozen) = (Epoch::default(), Epoch { id: true, ..Epoch::default() });
+        let live = Epoch::default();
+        let frozen = Epoch { id: true, ..Epoch::default() };
         Self { rows: RowMap::default(), weight: 0, budget, hand: 0, live, frozen, copies: None }
     }
 
@@ -126,7 +127,8 @@ impl RowCache {
     /// Changes or removes a row. Returns the amount by which that changes the state hash.
     /// A blind write is one to a row that was neither read nor in the cache.
     pub(super) fn set(&mut self, slot: usize, value: Option<&[u8]>, is_blind: bool) -> u128 {
-        let (row, live) = (&mut self.rows[slot], &mut self.live);
+        let row = &mut self.rows[slot];
+        let live = &mut self.live;
         let dirty = match row.dirty {
             Some(dirty) if dirty.epoch == live.id => {
                 live.bytes -= size(row);
@@ -138,7 +140,8 @@ impl RowCache {
                 {
                     copies.changes.push(row);
                 }
-                let (place, is_new) = (live.slots.len() as u32, frozen.is_none() && row.value.is_none());
+                let place = live.slots.len() as u32;
+                let is_new = frozen.is_none() && row.value.is_none();
                 live.slots.push(slot as u32);
                 *row.dirty.insert(Dirty { epoch: live.id, place, is_new, is_blind })
             }

@@ -40,9 +40,11 @@ impl KeyCount {
     /// Counts further keys. Returns the counts when all are counted.
     pub(super) fn step(&mut self, rows: &dyn Rows) -> io::Result<Option<Counts>> {
         let Some(from) = &self.next else { return Ok(Some(self.counts.borrow().clone())) };
-        let (mut found, mut unread) = (BTreeMap::new(), BTreeSet::new());
+        let mut found = BTreeMap::new();
+        let mut unread = BTreeSet::new();
         for (index, table) in self.tables.iter().enumerate() {
-            let (first, mut bytes) = ([&table[..], from].concat(), 0);
+            let first = [&table[..], from].concat();
+            let mut bytes = 0;
             let end = end_of(table);
             rows.scan(Bound::Included(&first), Bound::Excluded(&end), &mut |row, value| {
                 let key = &row[table.len()..];
@@ -123,12 +125,14 @@ mod tests {
         fn the_count_is_exact_although_rows_change_between_its_steps(
             rounds in vec(vec((0..3_u8, 0..24_u8, proptest::option::of(0..2_u8)), 20..60), 13),
         ) {
-            let (mut rows, mut model) = (MemRows::default(), BTreeMap::new());
+            let mut rows = MemRows::default();
+            let mut model = BTreeMap::new();
             let mut count = KeyCount::new(&[vec![0, 0], vec![1, 0]], |_, _, value| value[0].into());
             let mut counts = None;
             for changes in rounds {
                 for (table, key, class) in changes {
-                    let (row, value) = ([table, 0, key], class.map(|class| vec![class; STEP_BYTES / 2]));
+                    let row = [table, 0, key];
+                    let value = class.map(|class| vec![class; STEP_BYTES / 2]);
                     count.before_change(&rows, &row, value.as_deref()).unwrap();
                     match value {
                         Some(value) => rows.put(&row, &value).unwrap(),

@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn keeps_its_rows_while_it_grows_and_frees_memory_when_it_shrinks() {
-        let (mut map, rows) = (RowMap::default(), 10 * CHUNK);
+        let mut map = RowMap::default();
+        let rows = 10 * CHUNK;
         let find = |map: &RowMap, n: usize| map.find(&n.to_be_bytes());
         for n in 0..rows {
             assert_eq!(map.push(Row::clean(&n.to_be_bytes(), None)), n);

@@ -168,7 +168,8 @@ impl<'a> Run<'a> {
 
     fn continue_flush(&mut self, rows: usize) {
         if let Some((hash, size, model)) = self.frozen.take_if(|_| self.rows.copy_frozen(rows)) {
-            let (mut changes, meta) = (self.rows.take_frozen(), FlushMeta { hash, ..FlushMeta::default() });
+            let mut changes = self.rows.take_frozen();
+            let meta = FlushMeta { hash, ..FlushMeta::default() };
             self.rows.store().flush(&mut changes.sorted(), &meta).unwrap();
             assert_eq!(check_hash(self.rows.store(), &meta).unwrap().size(), size);
             self.flushed = model;
@@ -266,7 +267,8 @@ proptest! {
 /// Puts, flushes and removes a row, and puts it again while its removal is being flushed.
 #[test]
 fn a_row_can_change_while_it_is_being_flushed() {
-    let (medium, dir) = (Medium::default(), tempfile::tempdir().unwrap());
+    let medium = Medium::default();
+    let dir = tempfile::tempdir().unwrap();
     let mut run = Run::new(&medium, dir.path());
     let key = ("k".to_owned(), 1);
     let put = |value: &str| Step::Put(("k".to_owned(), 1), value.to_owned());
@@ -292,7 +294,8 @@ fn a_row_can_change_while_it_is_being_flushed() {
 /// A write does not look up the row again that was just read.
 #[test]
 fn a_row_can_be_read_flushed_and_then_written() {
-    let (medium, dir) = (Medium::default(), tempfile::tempdir().unwrap());
+    let medium = Medium::default();
+    let dir = tempfile::tempdir().unwrap();
     let mut run = Run::new(&medium, dir.path());
     let key = ("k".to_owned(), 1);
     let put = |value: &str| Step::Put(("k".to_owned(), 1), value.to_owned());
@@ -311,7 +314,8 @@ fn a_row_can_be_read_flushed_and_then_written() {
 
 #[test]
 fn a_row_put_and_removed_between_two_flushes_takes_no_memory() {
-    let (medium, dir) = (Medium::default(), tempfile::tempdir().unwrap());
+    let medium = Medium::default();
+    let dir = tempfile::tempdir().unwrap();
     let mut run = Run::new(&medium, dir.path());
     for n in 0..100 {
         run.step(Step::Put(("k".to_owned(), n), "value".to_owned()));

@@ -116,7 +116,8 @@ impl<const N: usize> Ord for Blob<N> {
         let (Self::Inline(length, bytes), Self::Inline(other_length, other_bytes)) = (self, other) else {
             return (**self).cmp(&**other);
         };
-        let ((words, rest), (other_words, other_rest)) = (bytes.as_chunks(), other_bytes.as_chunks());
+        let (words, rest) = bytes.as_chunks();
+        let (other_words, other_rest) = other_bytes.as_chunks();
         for (word, other_word) in words.iter().zip(other_words) {
             if word != other_word {
                 return u64::from_be_bytes(*word).cmp(&u64::from_be_bytes(*other_word));

@@ -118,7 +118,8 @@ impl Contents {
                 }
             });
         }
-        let (old, new) = (self.durable.length, self.cached.length);
+        let old = self.durable.length;
+        let new = self.cached.length;
         let between = rng.random_range(old.min(new)..=old.max(new)).next_multiple_of(SECTOR as u64);
         self.durable.set_len([old, between.min(old.max(new)), new][rng.random_range(0..3)]);
         self.cached = self.durable.clone();
@@ -128,10 +129,12 @@ impl Contents {
 /// Splits `length` bytes from `offset` on into blocks. For each one, returns its number, and the
 /// range that it shares with the bytes: within the block, and within the bytes.
 fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
-    let (start, end) = (offset as usize, offset as usize + length);
+    let start = offset as usize;
+    let end = offset as usize + length;
     (start / BLOCK..end.div_ceil(BLOCK)).map(move |number| {
         let first = number * BLOCK;
-        let (from, to) = (start.max(first), end.min(first + BLOCK));
+        let from = start.max(first);
+        let to = end.min(first + BLOCK);
         (number as u64, from - first..to - first, from - start..to - start)
     })
 }

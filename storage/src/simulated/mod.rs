@@ -69,7 +69,8 @@ impl SimDisk {
     pub fn boot(&self) -> Medium {
         let number = self.0.change(|device| {
             device.kill();
-            let (number, intact) = (device.server.number + 1, IntactRecords::find(&device.tree));
+            let number = device.server.number + 1;
+            let intact = IntactRecords::find(&device.tree);
             device.server = Server { number, intact, ..Server::default() };
             number
         });

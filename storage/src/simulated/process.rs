@@ -108,7 +108,8 @@ impl FileSystem for Process {
             }
             found => found?,
         };
-        let (process, path) = (self.clone(), path.to_owned());
+        let process = self.clone();
+        let path = path.to_owned();
         let file = OpenFile { process, path, inode, flags, position: 0, has_lock: AtomicBool::new(false) };
         if flags.contains(OFlags::TRUNC) && file.size()? > 0 {
             file.set_len(0)?;

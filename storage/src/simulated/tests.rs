@@ -106,8 +106,10 @@ async fn append(log: &mut DeltaLog) -> io::Result<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn syncs_take_their_time_and_wait_while_the_disk_hangs() {
-    let (disk, time) = (SimDisk::new(1), Duration::from_secs(3));
-    let (mut log, begun) = (open_log(&disk).unwrap(), Instant::now());
+    let disk = SimDisk::new(1);
+    let time = Duration::from_secs(3);
+    let mut log = open_log(&disk).unwrap();
+    let begun = Instant::now();
     disk.set_sync_time(Part::Log, time);
     append(&mut log).await.unwrap();
     assert_eq!(begun.elapsed(), time);
@@ -120,7 +122,9 @@ async fn syncs_take_their_time_and_wait_while_the_disk_hangs() {
 #[tokio::test]
 async fn the_log_keeps_what_it_acknowledged_through_faults_at_any_operation() {
     for seed in 0..40 {
-        let (disk, mut rng, mut acknowledged) = (SimDisk::new(seed), SmallRng::seed_from_u64(seed), None);
+        let disk = SimDisk::new(seed);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut acknowledged = None;
         for _ in 0..30 {
             let faults =
                 [Fault::Kill, Fault::PowerCut, Fault::TornWrite, Fault::WriteError, Fault::ReadError];
@@ -157,7 +161,8 @@ async fn damage_to_the_log_is_detected_or_harmless() {
         for _ in 0..=seed % 20 {
             append(&mut log).await.unwrap();
         }
-        let (before, damage) = (log.read(0, u64::MAX).unwrap(), disk.damage(path("/")));
+        let before = log.read(0, u64::MAX).unwrap();
+        let damage = disk.damage(path("/"));
         // The second start sees what the first one has written.
         for _ in 0..2 {
             let opened = open_log(&disk);
@@ -185,7 +190,8 @@ async fn a_restored_copy_is_durable_and_lacks_the_later_entries() {
     let disk = SimDisk::new(1);
     let mut log = open_log(&disk).unwrap();
     append(&mut log).await.unwrap();
-    let (copy, before) = (disk.copy(), log.read(0, u64::MAX).unwrap());
+    let copy = disk.copy();
+    let before = log.read(0, u64::MAX).unwrap();
     append(&mut log).await.unwrap();
     disk.restore(copy);
     disk.power_cut();

@@ -127,7 +127,8 @@ impl Tree {
 
     /// All regular files, with their paths.
     pub(super) fn files(&self) -> Vec<(PathBuf, Arc<Inode>)> {
-        let (mut files, mut rest) = (Vec::new(), vec![(PathBuf::from("/"), Arc::clone(&self.root))]);
+        let mut files = Vec::new();
+        let mut rest = vec![(PathBuf::from("/"), Arc::clone(&self.root))];
         while let Some((path, inode)) = rest.pop() {
             if let Ok(directory) = inode.directory() {
                 rest.extend(directory.cached.iter().map(|(name, inode)| (path.join(name), inode.clone())));
@@ -194,7 +195,9 @@ impl Tree {
 
     /// Makes the changes of the `chosen` names durable, and all earlier ones of their directories.
     fn persist(&mut self, mut chosen: impl FnMut(&Name) -> bool) {
-        let (mut dirs, mut durable, mut rest) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let mut dirs = BTreeSet::new();
+        let mut durable = Vec::new();
+        let mut rest = Vec::new();
         for change in self.unsynced.drain(..).rev() {
             if change.iter().any(|(name, _)| dirs.contains(&name.dir.number) || chosen(name)) {
                 dirs.extend(change.iter().map(|(name, _)| name.dir.number));

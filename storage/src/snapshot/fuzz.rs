@@ -10,7 +10,8 @@ use crate::store::FlushMeta;
 /// Returns whether `input` is a list of the frames of a snapshot. Each has its length in its first byte.
 pub fn run(input: &[u8]) -> bool {
     is_snapshot(&[MAGIC, input].concat());
-    let (mut file, mut rest) = (MAGIC.to_vec(), input);
+    let mut file = MAGIC.to_vec();
+    let mut rest = input;
     while let Some((frame, after)) =
         rest.split_first().and_then(|(it, rest)| rest.split_at_checked((*it).into()))
     {
@@ -22,7 +23,8 @@ pub fn run(input: &[u8]) -> bool {
 
 /// Returns a valid input.
 pub fn sample() -> Vec<u8> {
-    let (key, value) = (b"counter/a", b"value");
+    let key = b"counter/a";
+    let value = b"value";
     let meta = codec::encode(&FlushMeta { hash: row_hash(key, value), ..FlushMeta::default() });
     let mut rows = Vec::new();
     push_bytes(&mut rows, key);

@@ -83,9 +83,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         panic_to_error("apply", async {
             while let Some((entry, responder)) = entries.try_next().await? {
                 // Unlike the outcomes, the steps count each command of an atomic batch.
-                let (steps, begun) = (self.state.steps(), Instant::now());
+                let steps = self.state.steps();
+                let begun = Instant::now();
                 let outcomes = self.state.apply(entry.log_id, &entry.payload).await?;
-                let (commands, took) = (self.state.steps() - steps, begun.elapsed());
+                let commands = self.state.steps() - steps;
+                let took = begun.elapsed();
                 self.state.note_commands(commands, took);
                 if let Some(responder) = responder {
                     responder.send(Outcomes(outcomes));
@@ -113,7 +115,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotHandle::Flush(other) => {
                 let (file, _) = other.snapshot_file().await?;
                 let copy = self.state.incoming_file(0)?;
-                let (to, fs) = (copy.clone(), Arc::clone(self.state.fs()));
+                let to = copy.clone();
+                let fs = Arc::clone(self.state.fs());
                 let copying = move || {
                     io::copy(&mut other.fs().open(&file, Open::READ)?, &mut fs.open(&to, Open::REPLACE)?)
                 };

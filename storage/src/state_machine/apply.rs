@@ -44,7 +44,8 @@ impl State {
 
     /// The caller must hold the lock `applying`, and have checked the room for dirty rows.
     fn apply_now(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
-        let (begun, sink) = (Instant::now(), self.shared.events.get());
+        let begun = Instant::now();
+        let sink = self.shared.events.get();
         let (outcomes, revision, checkpoints, events) = {
             let mut replica = self.replica()?;
             if sink.is_some_and(|sink| sink.wants_events()) {

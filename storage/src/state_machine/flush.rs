@@ -86,7 +86,8 @@ impl State {
         let state = self.clone();
         to_the_end(async move {
             let Ok(_gate) = state.shared.gate.try_lock() else { return Ok(false) };
-            let (store, fs) = (state.store()?, Arc::clone(state.fs()));
+            let store = state.store()?;
+            let fs = Arc::clone(state.fs());
             // If the free space is unknown, the compaction waits.
             state.run(move || store.compact(fs.free_bytes(store.dir()).unwrap_or(0))).await.map(|()| true)
         })
@@ -140,7 +141,8 @@ impl State {
         let changes = self.replica()?.rows_mut().take_frozen();
         let changes = self.save_old_rows(changes).await?;
         let mut changes = self.await_room(changes).await?;
-        let (dir, version) = (self.shared.dir.clone(), self.read(|reader| reader.versions().cluster)?);
+        let dir = self.shared.dir.clone();
+        let version = self.read(|reader| reader.versions().cluster)?;
         let fs = Arc::clone(self.fs());
         let writing = move || {
             if version >= VERSION_3 && !store.separates_values() {

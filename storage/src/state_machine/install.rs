@@ -46,7 +46,8 @@ impl State {
     /// # Errors
     /// `StorageFull`, with the remedy, if it does not.
     pub fn check_room(&self, bytes: u64) -> io::Result<()> {
-        let (dir, reserve) = (self.dir(), self.reserve());
+        let dir = self.dir();
+        let reserve = self.reserve();
         let free = self.fs().free_bytes(dir)?;
         if free >= reserve.saturating_add(bytes) {
             return Ok(());
@@ -308,7 +309,8 @@ impl State {
     /// Points the link at the built tables. If the server crashes before the link is durable, the
     /// old state stays current.
     fn switch(&self, mut built: Built, mark: LogMark) -> io::Result<(Box<dyn Store>, FlushMeta)> {
-        let (fs, dir) = (&**self.fs(), &self.shared.dir);
+        let fs = &**self.fs();
+        let dir = &self.shared.dir;
         // From here on, an error leaves the tables, because the link may point at them.
         let store = built.take_store().expect("only a switch or a drop takes the store");
         let name = store.dir().file_name().unwrap_or_default().to_string_lossy().into_owned();

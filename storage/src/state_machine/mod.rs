@@ -349,8 +349,10 @@ impl State {
     /// As [`Self::read_hashed`].
     pub fn standing(&self) -> io::Result<Standing> {
         let mut replica = self.replica()?;
-        let (hash, dirty_bytes) = (replica.hash()?, replica.rows().dirty_bytes());
-        let (revision, time) = (replica.reader().revision(), replica.reader().time());
+        let hash = replica.hash()?;
+        let dirty_bytes = replica.rows().dirty_bytes();
+        let revision = replica.reader().revision();
+        let time = replica.reader().time();
         Ok(Standing { applied: replica.applied().copied(), revision, time, hash, dirty_bytes })
     }
 
@@ -547,7 +549,8 @@ impl State {
 /// Returns their inventory.
 pub(crate) fn check_hash(store: &dyn Store, meta: &FlushMeta) -> io::Result<Inventory> {
     use std::ops::Bound::Unbounded;
-    let (mut hash, mut progress) = (0u128, Progress::start());
+    let mut hash = 0u128;
+    let mut progress = Progress::start();
     let mut inventory = Inventory::default();
     for (rows, row) in store.range(Unbounded, Unbounded).enumerate() {
         // To read the clock for each row would slow the start down.

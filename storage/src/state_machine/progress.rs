@@ -32,7 +32,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn is_due_once_in_each_period() {
-        let (mut progress, mut due) = (Progress::start(), Vec::new());
+        let mut progress = Progress::start();
+        let mut due = Vec::new();
         for second in 0..12 {
             due.extend(progress.is_due().then_some(second));
             tokio::time::advance(Duration::from_secs(1)).await;

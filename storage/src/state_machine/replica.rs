@@ -81,7 +81,8 @@ impl Replica {
                 Vec::new()
             }
             Payload::Normal(deltas) => {
-                let (revision, time) = (self.machine.revision(), self.machine.time());
+                let revision = self.machine.revision();
+                let time = self.machine.time();
                 let outcomes = self.machine.apply_or_halt(&mut self.rows, &deltas.0, step).map_err(halted)?;
                 assert_eq!(
                     self.machine.revision(),

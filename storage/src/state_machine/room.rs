@@ -38,7 +38,8 @@ impl State {
     /// As [`Self::read`].
     pub fn peak(&self) -> io::Result<Peak> {
         let replica = self.replica()?;
-        let (size, dirty) = (replica.size(), replica.rows().dirty_bytes() as u64);
+        let size = replica.size();
+        let dirty = replica.rows().dirty_bytes() as u64;
         let apart = if replica.rows().store().separates_values() { size.large } else { 0 };
         let paged = size.snapshot_bytes() - apart;
         // A page's slot is up to a quarter larger than the page, and a flush may copy every page. A changed

@@ -49,7 +49,8 @@ impl Compaction {
 
     /// Whether a pass is running, or worth its cost.
     pub(super) fn is_due(&self, values: &ValueWriter) -> bool {
-        let (used, end) = (values.space().used(), values.space().end());
+        let used = values.space().used();
+        let end = values.space().end();
         // The next flush probably fills as many gaps as the last one, and a pass scans all pages.
         let tolerated =
             MIN_WASTE + used / 2 + values.last_written() + self.page_bytes.iter().sum::<u64>() / 4;
@@ -71,7 +72,9 @@ impl Compaction {
         if self.moves.is_empty() {
             *self = Self::plan(db, values)?;
         }
-        let (mut moved, mut cost, mut pages) = (0, 0, HashSet::new());
+        let mut moved = 0;
+        let mut cost = 0;
+        let mut pages = HashSet::new();
         let mut fits = |next: &mut Move| {
             cost += next.from.size() + if pages.insert(next.page) { self.page_bytes[next.page] } else { 0 };
             cost <= room
@@ -93,11 +96,13 @@ impl Compaction {
     }
 
     fn plan(db: &Db, values: &ValueWriter) -> io::Result<Self> {
-        let (used, end) = (values.space().used(), values.space().end());
+        let used = values.space().used();
+        let end = values.space().end();
         // Some gaps are too small for any value.
         let mut plan = Self { target: used + used / 8, futile_at: Some([used, end]), ..Self::default() };
         for (number, row) in db.iter().enumerate() {
-            let ((key, stored), page) = (row?, number / PAGE_ROWS);
+            let (key, stored) = row?;
+            let page = number / PAGE_ROWS;
             plan.page_bytes.resize(page + 1, 0);
             plan.page_bytes[page] += (key.len() + stored.len()) as u64;
             if let Some(from) = Pointer::decode(&stored).filter(|from| from.range().end > plan.target) {

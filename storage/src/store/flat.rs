@@ -80,7 +80,8 @@ impl Store for FlatStore {
     }
 
     fn scan(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Box<dyn Iterator<Item = io::Result<LazyRow>>> {
-        let (store, mut from) = (self.clone(), from.map(Bytes::copy_from_slice));
+        let store = self.clone();
+        let mut from = from.map(Bytes::copy_from_slice);
         let within = (Bound::Unbounded, to.map(Bytes::copy_from_slice));
         // Looks up each row separately, because most scans end after a few rows.
         Box::new(std::iter::from_fn(move || {

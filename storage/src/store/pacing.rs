@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_slow_flush_goes_on_at_full_speed() {
-        let (dir, begun) = (store(), Instant::now());
+        let dir = store();
+        let begun = Instant::now();
         paced(dir.path(), Duration::from_millis(1), || {
             while are_paced(&dir)[0] {
                 assert!(begun.elapsed() < PATIENCE, "the flush is still paced");

@@ -45,8 +45,11 @@ impl Packing {
         let Some(first) = starts.first() else { return Ok(false) };
         let mut rows = db.range(&first[..]..).peekable();
         // Of the page before: its rows, and its bytes unless `cost` has them. The first page always stays.
-        let (mut left_rows, mut left_bytes) = (PAGE_ROWS, 0);
-        let (mut visited, mut cost, mut has_merged) = (0, 0, false);
+        let mut left_rows = PAGE_ROWS;
+        let mut left_bytes = 0;
+        let mut visited = 0;
+        let mut cost = 0;
+        let mut has_merged = false;
         for (number, start) in starts.iter().enumerate() {
             if visited >= STEP_ROWS {
                 self.next = Some(start.clone());

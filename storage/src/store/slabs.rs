@@ -68,7 +68,8 @@ fn list(dir: &Path) -> io::Result<Vec<Slab>> {
 
 /// The slab, and the offset of the slot in it, for a `location` in the journal.
 fn locate(slabs: &mut [Slab], location: u64) -> io::Result<(&mut Slab, u64)> {
-    let (rank, slot) = ((location >> 56) as usize, location & (u64::MAX >> 8));
+    let rank = (location >> 56) as usize;
+    let slot = location & (u64::MAX >> 8);
     let slab = rank.checked_sub(1).and_then(|index| slabs.get_mut(index)).ok_or_else(mismatch)?;
     let offset = slot * slab.slot_bytes;
     Ok((slab, offset))

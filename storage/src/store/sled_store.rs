@@ -109,7 +109,8 @@ impl SledStore {
         journal::make_ready(dir, || slabs::trim_closed(dir))?;
         // sled panics on some kinds of damage instead of returning an error.
         let db: Db = catching(dir, "open", || config.open())?;
-        let (tree, values) = (Tree::clone(&db), Arc::default());
+        let tree = Tree::clone(&db);
+        let values = Arc::default();
         let writer = catching(dir, "open", || Writer::open(dir, db, Arc::clone(&values)))?;
         let shared =
             Shared { dir: dir.to_owned(), values, writer: Mutex::new(Ok(writer)), reads: Reads::default() };

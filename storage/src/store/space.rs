@@ -119,7 +119,9 @@ mod tests {
 
     #[test]
     fn the_free_space_is_exactly_what_is_not_used() {
-        let (mut space, mut used, mut rng) = (Space::default(), Vec::new(), StdRng::seed_from_u64(1));
+        let mut space = Space::default();
+        let mut used = Vec::new();
+        let mut rng = StdRng::seed_from_u64(1);
         for step in 0..3_000 {
             if used.len() < rng.random_range(1..100) {
                 let length = rng.random_range(1..50);

@@ -91,7 +91,8 @@ fn no_size_of_value_makes_a_page_large() {
 #[test]
 fn random_changes_survive_crashes_and_reuse_their_space() {
     let root = tempfile::tempdir().unwrap();
-    let (mut store, mut model) = (separated(&root.path().join("first")), Rows::new());
+    let mut store = separated(&root.path().join("first"));
+    let mut model = Rows::new();
     let mut rng = StdRng::seed_from_u64(1);
     let like_a_pointer = [&b"\xffQV\x01"[..], &[0; 16]].concat();
     assert!(Pointer::decode(&like_a_pointer).is_some());
@@ -109,7 +110,8 @@ fn random_changes_survive_crashes_and_reuse_their_space() {
             };
             changes.insert(key(rng.random_range(0..100)), value);
         }
-        let (copy, crashes) = (root.path().join(round.to_string()), round % 4 == 3);
+        let copy = root.path().join(round.to_string());
+        let crashes = round % 4 == 3;
         let crash = std::iter::from_fn(|| {
             assert!(
                 !crashes || Command::new("cp").arg("-r").args([store.dir(), &copy]).status().ok()?.success()
@@ -168,7 +170,8 @@ fn a_run_of_new_keys_fills_its_pages() {
     let later_table = Rows::from_iter((0..2 * PAGE_ROWS).map(|n| (format!("z{n:04}").into_bytes(), vec![1])));
     put(&store, &later_table);
     let pages = || store.tree.storage_stats().cache.heap.allocator.objects_allocated;
-    let (before, mut rows) = (pages(), rows_of(PAGES * PAGE_ROWS as u64, 1, 1));
+    let before = pages();
+    let mut rows = rows_of(PAGES * PAGE_ROWS as u64, 1, 1);
     put(&store, &rows);
     assert!(pages() - before <= PAGES * 5 / 4, "{} pages", pages() - before);
     rows.extend(later_table);
@@ -216,7 +219,8 @@ fn small_flushes_free_the_memory_of_emptied_pages() {
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim_end_matches("kB").trim().parse::<u64>().unwrap()
     };
-    let (before, after) = (memory_after(0..40), memory_after(40..100));
+    let before = memory_after(0..40);
+    let after = memory_after(40..100);
     assert!(after < before + 3_000, "from {before} to {after} KiB");
 }
 
@@ -259,7 +263,8 @@ fn the_need_of_a_flush_is_a_close_upper_bound() {
         let needed = store.prepare_flush(&mut changes()).unwrap();
         let before = (size(), written());
         store.flush(&mut changes(), &FlushMeta::default()).unwrap();
-        let (growth, written) = (size().saturating_sub(before.0), written() - before.1);
+        let growth = size().saturating_sub(before.0);
+        let written = written() - before.1;
         assert!((growth..2 * written + 100_000).contains(&needed), "{needed} for {growth} and {written}");
     }
 }
@@ -289,7 +294,8 @@ fn compaction_merges_sparse_pages_and_no_read_misses_a_row() {
 #[test]
 fn a_damaged_or_deleted_file_of_values_is_detected() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, file) = (separated(dir.path()), dir.path().join(FILE));
+    let store = separated(dir.path());
+    let file = dir.path().join(FILE);
     put(&store, &rows_of(1, 1_000, 1));
     std::fs::write(&file, [0; 1_000]).unwrap();
     let error = store.get(&key(0)).unwrap_err();
@@ -309,7 +315,8 @@ fn on_disk(dir: &Path) -> Rows {
 #[test]
 fn nothing_commits_the_part_of_a_flush_before_its_panic() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, old) = (separated(dir.path()), rows_of(50, 1_000, 1));
+    let store = separated(dir.path());
+    let old = rows_of(50, 1_000, 1);
     put(&store, &old);
     let mut changes = (0..50).inspect(|number| assert!(*number < 40)).map(|number| (key(number), None));
     assert!(store.handle().flush(&mut changes, &FlushMeta::default()).is_err());
@@ -349,7 +356,8 @@ fn a_scan_does_not_read_the_values_of_removed_or_replaced_rows() {
 
 /// Writes 16 MiB of values, and removes nine in ten. The last value fits into none of the gaps.
 fn with_gaps(dir: &Path) -> (SledStore, Rows) {
-    let (store, mut rows) = (separated(dir), Rows::new());
+    let store = separated(dir);
+    let mut rows = Rows::new();
     rows.extend((0..500).map(|number| (key(number), number.to_le_bytes().repeat(4 << 10))));
     rows.insert(key(500), vec![7; 400 << 10]);
     put(&store, &rows);
@@ -361,7 +369,8 @@ fn with_gaps(dir: &Path) -> (SledStore, Rows) {
 fn compaction_shrinks_the_file_between_flushes_and_beside_reads() {
     let dir = tempfile::tempdir().unwrap();
     let (store, mut rows) = with_gaps(dir.path());
-    let (reader, last) = (store.clone(), rows[&key(500)].clone());
+    let reader = store.clone();
+    let last = rows[&key(500)].clone();
     let reading = std::thread::spawn(move || {
         while reader.get(&key(0)).unwrap().is_some() {
             assert!(reader.get(&key(500)).unwrap().unwrap() == last);
@@ -400,8 +409,8 @@ fn compaction_waits_for_room_and_continues_after_a_restart() {
 #[test]
 fn gaps_that_the_next_flush_fills_cause_no_compaction() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, rows) =
-        (separated(dir.path()), (0..8).map(|number| (key(number), vec![1; 1 << 20])).collect());
+    let store = separated(dir.path());
+    let rows = (0..8).map(|number| (key(number), vec![1; 1 << 20])).collect();
     put(&store, &rows);
     put(&store, &rows);
     store.compact(u64::MAX).unwrap();
@@ -411,7 +420,8 @@ fn gaps_that_the_next_flush_fills_cause_no_compaction() {
 #[test]
 fn compaction_shrinks_the_files_of_pages() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, mut rows) = (SledStore::open(dir.path()).unwrap(), rows_of(5_000, 1_000, 1));
+    let store = SledStore::open(dir.path()).unwrap();
+    let mut rows = rows_of(5_000, 1_000, 1);
     put(&store, &rows);
     remove(&store, (0..4_000).filter(|number| number % 50 != 0));
     store.compact(8 << 20).unwrap();

@@ -56,7 +56,8 @@ impl Writer {
         // empty, and the store would not open again.
         files::sync_tree(dir)?;
         journal::record(dir)?;
-        let (dir, compaction) = (dir.to_owned(), Compaction::default());
+        let dir = dir.to_owned();
+        let compaction = Compaction::default();
         Ok(Self {
             dir,
             db,
@@ -81,7 +82,9 @@ impl Writer {
 
     fn begin(mut self) -> io::Result<Self> {
         self.has_unsynced = true;
-        if let Some(file) = self.file.get().filter(|_| self.values.is_none()) {
+        if let Some(file) = self.file.get()
+            && self.values.is_none()
+        {
             self.values = Some(writes::begin(&self.db, &self.dir, file)?);
         }
         Ok(self)

@@ -96,7 +96,8 @@ fn replace(db: &Db, values: &mut ValueWriter, key: &[u8], value: &[u8]) -> io::R
 /// Scans the rows of the store in `dir` to find the free space in `file`. Then moves the large
 /// values that are still in their pages; the next sync makes that durable.
 pub(super) fn begin(db: &Db, dir: &Path, file: &ValueFile) -> io::Result<ValueWriter> {
-    let (mut survey, mut to_move) = (Survey::default(), Vec::new());
+    let mut survey = Survey::default();
+    let mut to_move = Vec::new();
     for row in db.iter() {
         let (key, stored) = row?;
         match Pointer::decode(&stored) {

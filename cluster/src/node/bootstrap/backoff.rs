@@ -71,7 +71,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_stands_for_one_second_at_first_and_for_ten_at_most() {
-        let (mut backoff, mut pauses) = (Backoff::default(), Vec::new());
+        let mut backoff = Backoff::default();
+        let mut pauses = Vec::new();
         assert_eq!(backoff.check(), Ok(()));
         for _ in 0..20 {
             backoff.record("no space");

@@ -6,7 +6,8 @@ use crate::message::bootstrap::{Candidate, Origin, Standing, View};
 
 /// Returns all peers if they are empty, and can form one cluster with `own`.
 pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candidate>, String> {
-    let (mut all, mut reasons) = (Vec::<Candidate>::new(), Vec::new());
+    let mut all = Vec::<Candidate>::new();
+    let mut reasons = Vec::new();
     for (peer, answer) in own.peers.iter().zip(answers) {
         match answer {
             Ok(Standing::Empty(other)) => {
@@ -80,7 +81,8 @@ pub(super) fn may_bootstrap(
         None => Some(format!("{peer} has not reached all peers yet")),
         Some(Err(cause)) => Some(format!("{peer} cannot read {flag}: {cause}")),
         Some(Ok(theirs)) => (theirs.as_ref().map(key) != origin.as_ref().map(key)).then(|| {
-            let (theirs, ours) = (describe(theirs.as_ref()), describe(origin.as_ref()));
+            let theirs = describe(theirs.as_ref());
+            let ours = describe(origin.as_ref());
             format!("{peer} finds {theirs} at {flag}, but this node finds {ours}")
         }),
     };

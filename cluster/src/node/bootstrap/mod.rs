@@ -99,7 +99,8 @@ impl Bootstrap {
         node_disk::check_new_on(&*options.medium.fs, &options.dir)?;
         let nonce = BootstrapFiles::of(&*options.medium.fs, &options.dir).nonce();
         let nonce = nonce.map_err(|error| DiskError::Io { path: options.dir.join(NODE), error })?;
-        let (keyring, mut dial) = (keys::of_secret(&options)?, Arc::clone(&options.dial));
+        let keyring = keys::of_secret(&options)?;
+        let mut dial = Arc::clone(&options.dial);
         if let Some(keyring) = &keyring {
             dial = Arc::new(TlsDial::new(dial, keyring.clone(), options.handshakes.clone()));
         }
@@ -141,7 +142,8 @@ impl Bootstrap {
     pub fn run(mut self) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async move {
             let listener = std::mem::replace(&mut self.options.peer_listener, Box::new(Closed));
-            let (handshakes, distrusted) = (self.options.handshakes.clone(), watch::channel(()).1);
+            let handshakes = self.options.handshakes.clone();
+            let distrusted = watch::channel(()).1;
             let acceptor =
                 self.keyring.clone().map(|keyring| PeerAcceptor { keyring, handshakes, distrusted });
             let local = Local { cluster: NO_CLUSTER, node: 0 };
@@ -163,7 +165,9 @@ impl Bootstrap {
     }
 
     async fn enter(&self) -> Result<(), StartError> {
-        let (mut own, mut rounds, mut backoff) = (self.begin_wait()?, Rounds::new(), Backoff::default());
+        let mut own = self.begin_wait()?;
+        let mut rounds = Rounds::new();
+        let mut backoff = Backoff::default();
         let mut seen = Seen::default();
         loop {
             if let Some(keyring) = &self.keyring {
@@ -200,7 +204,8 @@ impl Bootstrap {
         let NodeOptions { dir, medium, join, registry, .. } = &self.options;
         // An attempt may have failed after it had written the identity.
         node_disk::check_new_on(&*medium.fs, dir)?;
-        let (peers, versions) = (join.clone(), registry.versions().clone());
+        let peers = join.clone();
+        let versions = registry.versions().clone();
         Ok(Candidate {
             member: self.member.clone(),
             wait: WaitId(rand::random()),
@@ -343,7 +348,9 @@ impl Bootstrap {
 
     /// Enters the cluster of the members among the peers. The inner error says why that has failed.
     async fn follow(&self, answers: Answers, backoff: &mut Backoff) -> Result<Attempt, StartError> {
-        let (mut members, mut initial, mut causes) = (Vec::new(), None, Vec::new());
+        let mut members = Vec::new();
+        let mut initial = None;
+        let mut causes = Vec::new();
         for (peer, answer) in self.options.join.iter().zip(answers) {
             match answer {
                 Ok(Standing::Member(offered)) => {

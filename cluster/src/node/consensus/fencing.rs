@@ -222,7 +222,9 @@ impl Fencing {
     }
 
     async fn write(&self, fence: Fence) -> Fence {
-        let (mark, fs, dir) = (fence.clone(), Arc::clone(self.state.fs()), self.dir.clone());
+        let mark = fence.clone();
+        let fs = Arc::clone(self.state.fs());
+        let dir = self.dir.clone();
         let written = self.state.blocking().run(move || mark.write_on(&*fs, &dir)).await;
         if let Err(error) = written.flatten() {
             tracing::error!(

@@ -100,7 +100,8 @@ impl Follower {
         if !request.entries.is_empty() {
             return Err(NodeError::not_applied(Code::BadRequest, "a heartbeat must not have entries"));
         }
-        let (vote, acknowledged) = (request.vote, request.prev_log_id);
+        let vote = request.vote;
+        let acknowledged = request.prev_log_id;
         // A primary without a majority sends heartbeats without a commit index, and no longer
         // counts as a primary. A new primary also sends none before its first commit. The term of
         // the last commit on this server, and the time since the election, distinguish the two.

@@ -82,7 +82,8 @@ pub(crate) async fn take_piece(
 ) -> Result<Option<Built>> {
     let path = state.received_file(kind, chunk.transfer).map_err(failed)?;
     let last = chunk.last;
-    let (checked, file) = (state.clone(), path.clone());
+    let checked = state.clone();
+    let file = path.clone();
     let stored = state.blocking().run(move || {
         // The disk may have filled up since the offer.
         checked.check_room(chunk.bytes.len() as u64)?;

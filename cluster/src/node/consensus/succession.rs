@@ -35,7 +35,8 @@ pub(crate) struct Succession {
 impl Succession {
     /// Returns the transfer that the primary `dead` of `term` would have sent to this server, if any.
     pub(crate) async fn claim(&self, dead: NodeId, term: u64) -> Option<Transfer> {
-        let (core, from) = (&self.core, Vote::new_committed(term, dead));
+        let core = &self.core;
+        let from = Vote::new_committed(term, dead);
         if dead == core.id || core.metrics.borrow_watched().vote != from {
             sometimes::LATE_NOTICE.reach();
             return None;

@@ -133,7 +133,8 @@ impl Proof {
     }
 
     fn dial(&self, options: &NodeOptions) -> Result<Arc<dyn Dial>, KeyError> {
-        let (dial, handshakes) = (Arc::clone(&options.dial), options.handshakes.clone());
+        let dial = Arc::clone(&options.dial);
+        let handshakes = options.handshakes.clone();
         Ok(match self {
             Self::Nothing => dial,
             Self::Keys(keyring) => Arc::new(TlsDial::new(dial, keyring.clone(), handshakes)),
@@ -186,7 +187,8 @@ pub(crate) async fn admission(options: &NodeOptions, former: Option<NodeId>) -> 
     }
     let peers: Vec<&String> = options.join.iter().filter(|peer| **peer != options.info.peer).collect();
     if peers.is_empty() {
-        let (dir, peer) = (options.dir.display().to_string(), options.info.peer.clone());
+        let dir = options.dir.display().to_string();
+        let peer = options.info.peer.clone();
         return Err(JoinError::OnlyItself { dir, name, peer });
     }
     if let Err(e) = check_name(&name) {
@@ -236,7 +238,8 @@ pub(crate) async fn attempt(
     peer: &str,
     former: Option<NodeId>,
 ) -> Result<Attempt, KeyError> {
-    let (mut causes, mut is_refused) = (Vec::new(), false);
+    let mut causes = Vec::new();
+    let mut is_refused = false;
     // One name may stand for all servers, those that are joining included.
     for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
         let mut failures = Vec::new();

@@ -77,7 +77,8 @@ async fn open_or_join(options: &mut NodeOptions) -> Result<NodeDisk, StartError>
         let path = path.join(fence::FILE);
         move |error| DiskError::Io { path, error }
     };
-    let (fs, dir) = (options.medium.fs.clone(), options.dir.clone());
+    let fs = options.medium.fs.clone();
+    let dir = options.dir.clone();
     match Fence::read_on(&*fs, &dir).map_err(io(&dir))? {
         Some(fence) if options.rejoin && !fence.only_copy => rejoin(options, &fence).await?,
         None if !node_disk::inhabited_on(&*fs, &dir)? => {
@@ -136,7 +137,9 @@ fn also_join(options: &mut NodeOptions, peers: &[String]) {
 /// Opens the directory on another thread, because that reads all tables, and `/healthz` must answer
 /// meanwhile.
 async fn open_disk(options: &NodeOptions) -> Result<NodeDisk, StartError> {
-    let (dir, registry, log) = (options.dir.clone(), options.registry.clone(), options.log.clone());
+    let dir = options.dir.clone();
+    let registry = options.registry.clone();
+    let log = options.log.clone();
     let medium = options.medium.clone();
     let opening = options.medium.blocking.run(move || node_disk::open_on(&medium, &dir, registry, &log));
     Ok(opening.await.map_err(|error| DiskError::Io { path: options.dir.clone(), error })??)

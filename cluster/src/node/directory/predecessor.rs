@@ -47,7 +47,9 @@ impl Predecessor {
     pub(crate) fn find(options: &NodeOptions) -> Option<Self> {
         let NodeOptions { dir, dial, handshakes, clock, medium, .. } = options;
         let old = OldCluster::read_on(&*medium.fs, dir).inspect_err(|error| warn(dir, error)).ok()??;
-        let (dial, handshakes, clock) = (dial.clone(), handshakes.clone(), clock.clone());
+        let dial = dial.clone();
+        let handshakes = handshakes.clone();
+        let clock = clock.clone();
         Some(Self { kept: old.kept_in(dir), old, dial, handshakes, clock, medium: medium.clone() })
             .filter(Self::is_recent)
     }
@@ -61,7 +63,8 @@ impl Predecessor {
         if let Some(keyring) = keys::open(&self.kept, &core.info, &self.clock, &self.medium).await? {
             dial = Arc::new(TlsDial::new(dial, keyring, self.handshakes.clone()));
         }
-        let (cluster, from) = (parse_cluster_id(&self.old.cluster_id).unwrap_or_default(), self.old.node_id);
+        let cluster = parse_cluster_id(&self.old.cluster_id).unwrap_or_default();
+        let from = self.old.node_id;
         let lanes = self
             .old
             .peers

@@ -49,7 +49,8 @@ fn read(fs: &dyn FileSystem, path: &Path) -> io::Result<(Box<dyn File>, Vec<Even
 
 /// Appends the events from the index `first_new` on. If the file is full, replaces it by all `events`.
 fn write(file: &dyn File, events: &[Event], first_new: usize) -> io::Result<()> {
-    let (size, new) = (file.size()?, lines(&events[first_new..])?);
+    let size = file.size()?;
+    let new = lines(&events[first_new..])?;
     if size + new.len() as u64 <= MAX_BYTES {
         return file.write_all_at(&new, size);
     }

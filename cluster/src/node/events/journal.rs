@@ -63,7 +63,8 @@ impl Journal {
     /// Records an event, unless another server has already.
     pub(super) fn record_at(&self, time: Millis, id: EventId, kind: &str, server: &str, cause: &str) {
         if !self.has(&id) {
-            let (kind, server) = (kind.to_owned(), server.to_owned());
+            let kind = kind.to_owned();
+            let server = server.to_owned();
             self.merge(vec![Event { time, id, kind, server, cause: one_line(cause) }]);
         }
     }
@@ -142,7 +143,8 @@ impl Journal {
 
     /// Answers a peer as soon as there are events after its cursor, and at the latest after [`HOLD`].
     pub(crate) async fn page_for_peer(&self, cursor: Option<Cursor>) -> EventPage {
-        let (mut list, position) = (self.list.subscribe(), self.position(cursor));
+        let mut list = self.list.subscribe();
+        let position = self.position(cursor);
         tokio::select! {
             biased;
             _ = list.wait_for(|list| list.position() > position) => {}

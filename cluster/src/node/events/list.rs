@@ -49,7 +49,8 @@ impl List {
     fn trim(&mut self) {
         let mut newest_first: Vec<&Event> = self.events.values().map(|(_, event)| event).collect();
         newest_first.sort_unstable_by_key(|event| Reverse(*event));
-        let (mut alike, mut kept) = (BTreeMap::new(), 0);
+        let mut alike = BTreeMap::new();
+        let mut kept = 0;
         let mut dropped = Vec::new();
         for event in newest_first {
             let count: &mut usize = alike.entry((&event.kind, &event.server)).or_default();

@@ -41,7 +41,8 @@ impl Before {
             let names: Vec<&str> = ids.iter().filter_map(|id| Some(&*self.members.get(id)?.0)).collect();
             (!names.is_empty()).then(|| names.join(", "))
         };
-        let (gain, lose) = (names(&voters - &self.voters), names(&self.voters - &voters));
+        let gain = names(&voters - &self.voters);
+        let lose = names(&self.voters - &voters);
         for (id, info) in after.nodes() {
             if !self.members.contains_key(id) {
                 let role = if info.witness { "witness" } else { "learner" };

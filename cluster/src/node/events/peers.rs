@@ -28,7 +28,8 @@ pub(super) const START_PATIENCE: u32 = 5;
 /// Follows each member for as long as it is one.
 pub(crate) async fn follow(journal: Arc<Journal>, lanes: Arc<Lanes>) {
     let core = &journal.core;
-    let (mut followed, mut following) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut followed = BTreeSet::new();
+    let mut following = FuturesUnordered::new();
     loop {
         for id in core.members().into_keys().filter(|id| *id != core.id && followed.insert(*id)) {
             following.push(Member::new(&journal, id).follow(&lanes));
@@ -149,7 +150,8 @@ impl<'a> Member<'a> {
 
     /// Decides what a failed request means.
     fn judge(&mut self, name: &str, error: &CallError) {
-        let (silence, observer) = (self.silent_since.elapsed(), self.observer());
+        let silence = self.silent_since.elapsed();
+        let observer = self.observer();
         if self.health == Health::Unknown {
             if silence < self.journal.core.recent() * START_PATIENCE {
                 return;

@@ -73,7 +73,8 @@ impl Elections {
 
     /// Describes the election of `new`. Returns `None` if it may have been long before this server's start.
     fn election(&self, last: Option<Primary>, new: Primary) -> Option<Election> {
-        let (core, term) = (&self.journal.core, new.term);
+        let core = &self.journal.core;
+        let term = new.term;
         let handover = self.transfer.lock().filter(|(_, to)| *to == new).map(|(handover, _)| handover);
         let cause = match (handover, last) {
             (Some(Handover::Death(dead)), _) => {
@@ -130,7 +131,8 @@ impl Elections {
 
     /// Begins a new episode of the primary's term, if the last one has ended.
     fn record_return(&self, primary: Primary) {
-        let (journal, subject) = (&self.journal, term_subject(primary.term));
+        let journal = &self.journal;
+        let subject = term_subject(primary.term);
         let episode = journal.episode(&subject);
         if !journal.has(&EventId::new(&*subject, episode, Phase::End)) {
             return;
@@ -149,7 +151,8 @@ pub(crate) async fn watch(elections: Arc<Elections>) {
     let core = &elections.journal.core;
     let (mut last, mut unrecorded): (Option<Primary>, Option<Election>) = (None, None);
     // For how long there has been no primary, and whether that is recorded.
-    let (mut missing, mut is_lost) = (Duration::ZERO, false);
+    let mut missing = Duration::ZERO;
+    let mut is_lost = false;
     let mut looked = Instant::now();
     loop {
         // Time in which this process was paused does not count.

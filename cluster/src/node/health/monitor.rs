@@ -1,7 +1,8 @@
 //! Makes this server's report, decides, and acts. It waits neither for the disk nor for the state, so it goes on
 //! while they hang.
 //!
-//! Invariant: no other code gives up the role because of this server's health.
+//! Only this code transfers leadership because of a [`Cause`]. Other parts transfer it for their own work: before
+//! a shutdown, a membership change or a replacement of the state, and if the archive needs another server's log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +76,9 @@ impl Monitor {
             let view = self.look(&mut history, passed);
             let mut decision = decide(&view, &history.recent);
             self.remember(&mut history, &view, &decision, passed);
-            if let Some((successor, cause)) = decision.hand_over.filter(|_| stepping_down.is_terminated()) {
+            if let Some((successor, cause)) = decision.hand_over
+                && stepping_down.is_terminated()
+            {
                 history.gave_way = Some((cause, Instant::now()));
                 decision.delays_campaign = true;
                 stepping_down.set(self.step_down(successor, cause).fuse());

@@ -153,7 +153,8 @@ impl Checkpoints {
     async fn compare(&self, own: &[Checkpoint]) -> HashComparison {
         // Only one comparison at a time, so that an older result cannot overwrite a newer one.
         let _alone = self.comparing.lock().await;
-        let (voters, members) = (self.core.voters(), self.core.members());
+        let voters = self.core.voters();
+        let members = self.core.members();
         let asked = voters.iter().map(async |id| match members.get(id) {
             Some(_) if *id == self.core.id => own.to_vec(),
             Some(info) => {

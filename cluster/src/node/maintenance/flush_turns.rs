@@ -76,7 +76,8 @@ impl FlushTurns {
     /// How long to wait for a turn, if turns are of use. Another voter may have a hung disk, or write a long
     /// backup. The time grows with the node id, so that the waiting voters do not give up together.
     fn patience(&self) -> Option<Duration> {
-        let (voters, flush_time) = (self.core.voters(), self.expected_flush_time());
+        let voters = self.core.voters();
+        let flush_time = self.expected_flush_time();
         let rank = voters.iter().position(|id| *id == self.core.id)?;
         // A quorum of two voters needs both.
         let is_of_use = flush_time >= LONG_FLUSH && voters.len() > 2;

@@ -74,8 +74,10 @@ impl LogLimit {
     }
 
     async fn enforce(&self, receivers: &mut Receivers) -> Result<(), Fatal<TypeConfig>> {
-        let (log, raft) = (self.state.log(), &self.core.raft);
-        let (bytes, limit) = (log.disk_bytes(), self.limit());
+        let log = self.state.log();
+        let raft = &self.core.raft;
+        let bytes = log.disk_bytes();
+        let limit = self.limit();
         let purgeable = self.purgeable(receivers);
         if purgeable < u64::MAX {
             self.admission.disk.lend_to_log(true);
@@ -95,7 +97,8 @@ impl LogLimit {
         }
         // A purge keeps half of the limit, so that it is rare.
         let Some(wanted) = log.purge_point(limit / 2) else { return Ok(()) };
-        let (flushed, applied) = (self.flushed(), self.applied());
+        let flushed = self.flushed();
+        let applied = self.applied();
         if flushed < wanted.min(applied) {
             // The flush begins early, to be done when the purge is due.
             self.begin_flush(wanted.min(applied)).await?;
@@ -124,7 +127,8 @@ impl LogLimit {
         if !is_sending && before.is_empty() {
             return u64::MAX;
         }
-        let (bytes, limit) = (self.state.log().disk_bytes(), self.limit_for_receivers());
+        let bytes = self.state.log().disk_bytes();
+        let limit = self.limit_for_receivers();
         if bytes > limit {
             if !before.is_empty() {
                 let hint = "free disk space on the primary, or write less until the member has caught up";

@@ -28,7 +28,8 @@ pub(crate) async fn run(core: Arc<Core>, admission: Arc<Admission>, state: State
         if !admission.disk.is_low() {
             continue;
         }
-        let (swept, now) = (state.clone(), Instant::now());
+        let swept = state.clone();
+        let now = Instant::now();
         match state.blocking().run(move || sweep(&swept, &before, now)).await.flatten() {
             Ok(left) => seen = left,
             Err(error) => tracing::debug!(%error, "snapshot files not deleted"),
@@ -38,7 +39,9 @@ pub(crate) async fn run(core: Arc<Core>, admission: Arc<Admission>, state: State
 
 /// Deletes the files that are unchanged for long enough, and returns the others.
 fn sweep(state: &State, before: &Seen, now: Instant) -> io::Result<Seen> {
-    let (fs, dir, mut left) = (state.fs(), state.snapshots_dir(), Seen::new());
+    let fs = state.fs();
+    let dir = state.snapshots_dir();
+    let mut left = Seen::new();
     for name in fs.names(&dir)? {
         let path = dir.join(name?);
         let patience = match path.extension().and_then(|extension| extension.to_str()) {

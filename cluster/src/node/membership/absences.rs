@@ -148,8 +148,10 @@ impl Absences {
             if !machine.versions().are_served() {
                 return Ok::<_, Damage>(None);
             }
-            let (absent, settings) = (machine.absences()?, machine.settings()?);
-            let (now, logged_uptime) = (self.clock.stamp(term, machine), machine.uptime());
+            let absent = machine.absences()?;
+            let settings = machine.settings()?;
+            let now = self.clock.stamp(term, machine);
+            let logged_uptime = machine.uptime();
             Ok(now.uptime.map(|uptime| Records { absent, settings, logged_uptime, uptime, time: now.time }))
         };
         let records = self.state.read(read).and_then(|records| records.map_err(std::io::Error::other));

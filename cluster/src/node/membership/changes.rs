@@ -72,7 +72,8 @@ impl Changes {
         // A change of learners or addresses leaves a half-done change of the voters as it is.
         let changes_voters = matches!(change, Change::ReplaceAllVoters(_) | Change::Batch(_));
         sometimes::CHANGE.reach();
-        let (raft, before) = (self.core.raft.clone(), Before::new(self.journal.clone()));
+        let raft = self.core.raft.clone();
+        let before = Before::new(self.journal.clone());
         // This task waits for the first step and then sends the second. It is spawned so that the
         // change is finished even if the caller stops waiting.
         let making = tokio::spawn(async move {

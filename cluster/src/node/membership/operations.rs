@@ -277,7 +277,8 @@ impl Membership {
     }
 
     async fn demote(&self, request: &MembersRequest, seen: LogId) -> Result<()> {
-        let (name, named) = (&request.name, self.meant(request));
+        let name = &request.name;
+        let named = self.meant(request);
         if named.is_empty() {
             return Err(self.core.not_found(name));
         }
@@ -441,7 +442,8 @@ impl Membership {
     /// primary. A server that does not get the message finds out later.
     fn notify_removed(&self, removed: impl Iterator<Item = (NodeId, NodeInfo)>) {
         for (id, info) in removed {
-            let (lane, again) = (self.lanes.dial_anew(id, info.peer), self.core.recent());
+            let lane = self.lanes.dial_anew(id, info.peer);
+            let again = self.core.recent();
             tokio::spawn(async move {
                 // A heartbeat that was under way makes the server believe again that it is a member.
                 for pause in [Duration::ZERO, again] {

@@ -150,7 +150,8 @@ async fn log_unreachable(
     newer: Option<NodeId>,
     change: Change,
 ) {
-    let (name, peer) = (&info.name, &info.peer);
+    let name = &info.name;
+    let peer = &info.peer;
     if let Some(newer) = newer {
         // The old node id never comes back. The old member is removed as soon as the new one votes.
         if contacts.is_news(id, &format!("node {newer} replaces it")) {
@@ -204,7 +205,8 @@ mod tests {
     #[test]
     fn a_member_is_logged_once_as_unreachable_and_once_as_reachable() {
         let mut contacts = Reachability::default();
-        let (long, none) = (Duration::from_secs(3_600), Duration::ZERO);
+        let long = Duration::from_secs(3_600);
+        let none = Duration::ZERO;
         assert_eq!(contacts.look(2, true, none), None, "it was never unreachable");
         assert_eq!(contacts.look(2, false, long), None, "the silence is too short");
         assert_eq!(contacts.look(2, true, none), None, "it was not logged as unreachable");

@@ -85,13 +85,15 @@ struct Knowledge {
 
 impl Senders {
     pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, search: Arc<MemberSearch>) -> Self {
-        let (doubt, survey) = (Notify::new(), Mutex::default());
+        let doubt = Notify::new();
+        let survey = Mutex::default();
         Self { core, lanes, search, doubt, survey, refused: Repeated::every(LOG_PERIOD) }
     }
 
     /// Checks a Raft request of `from` with its vote, before openraft or the disk gets it.
     pub(crate) fn check(&self, from: NodeId, vote: &Vote) -> Result<()> {
-        let (sender, term) = (vote.leader_id.voted_for, vote.leader_id.term);
+        let sender = vote.leader_id.voted_for;
+        let term = vote.leader_id.term;
         if sender != from {
             let text = format!("node {from} sent a Raft request in the name of node {sender}");
             return Err(NodeError::not_applied(Code::BadRequest, text));
@@ -232,7 +234,8 @@ mod tests {
 
     #[test]
     fn an_unknown_sender_is_believed_if_it_is_listed_or_no_majority_answers() {
-        let (old, new) = (answer(3, 5, &[1, 2, 3]), answer(1, 6, &[1, 2, 4]));
+        let old = answer(3, 5, &[1, 2, 3]);
+        let new = answer(1, 6, &[1, 2, 4]);
         let follower = follower();
         assert!(follower.check(4, 6, &[], false).is_err(), "nobody was asked yet");
         assert!(follower.check(4, 6, &[old], true).is_err(), "a majority does not know it");
@@ -247,7 +250,8 @@ mod tests {
 
     #[test]
     fn a_term_far_ahead_needs_another_server_that_has_it() {
-        let (follower, far) = (follower(), 5 + 2 * NEAR);
+        let follower = follower();
+        let far = 5 + 2 * NEAR;
         assert!(follower.check(3, far, &[answer(1, 5, &[1, 2, 3])], true).is_err());
         assert_eq!(follower.check(3, far, &[answer(1, far - 1, &[1, 2, 3])], true), Ok(()));
         assert!(follower.check(3, u64::MAX, &[answer(1, u64::MAX, &[1, 2, 3])], true).is_err());

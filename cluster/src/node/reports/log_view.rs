@@ -100,10 +100,13 @@ fn page(
 ) -> Result<LogPage, String> {
     let text = |e: std::io::Error| e.to_string();
     let location = state.locate(from).map_err(text)?;
-    let (mut index, mut revision, end, oldest) =
-        (location.index, location.before, location.end, location.oldest);
+    let mut index = location.index;
+    let mut revision = location.before;
+    let end = location.end;
+    let oldest = location.oldest;
     let from = from.max(oldest);
-    let (mut deltas, mut bytes) = (Vec::new(), 0);
+    let mut deltas = Vec::new();
+    let mut bytes = 0;
     let max_values = state.memory().limit().map_or(u64::MAX, |bytes| bytes / MEMORY_PER_VALUE);
     let mut values = 0;
     'page: while index < end && deltas.len() < limit {

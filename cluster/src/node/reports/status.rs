@@ -147,7 +147,8 @@ impl Node {
         if voter_sets.iter().all(|voters| voters.contains(&core.id)) {
             return Ok(false);
         }
-        let (members, target) = (core.members(), settings(state)?.target_size());
+        let members = core.members();
+        let target = settings(state)?.target_size();
         let has_vacancy = |voters: &BTreeSet<NodeId>| {
             let others = voters.iter().filter(|id| **id != core.id).filter_map(|id| members.get(id));
             let others = others.filter(|info| info.name != core.info.name);
@@ -177,7 +178,8 @@ impl Node {
             state.standing().map_err(|e| lifecycle.broken(&e))?;
         // Read these before taking the guard below: taking a second one while a writer waits would
         // deadlock.
-        let (ready, leader) = (self.ready(), core.working_leader());
+        let ready = self.ready();
+        let leader = core.working_leader();
         let (strays, heard_of) = match core.is_leader() {
             true => {
                 let heard = core.members().into_keys().filter(|id| core.alive(*id));

@@ -99,7 +99,8 @@ impl Node {
             if count >= PINGS && (best.round_trip < self.timing().election.0 / 10 || Instant::now() >= end) {
                 break;
             }
-            let (begun, sent) = (Instant::now(), self.parts.clock.wall());
+            let begun = Instant::now();
+            let sent = self.parts.clock.wall();
             let Reply::Clock(theirs) = lane.call(&Request::Clock, LIMIT).await.map_err(|e| e.to_string())?
             else {
                 return Err(WRONG_REPLY.to_owned());

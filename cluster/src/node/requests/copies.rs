@@ -68,7 +68,8 @@ pub(crate) struct Inbox(mpsc::Receiver<Waiting>);
 impl Copies {
     pub(crate) fn new(core: Arc<Core>, state: State, lanes: Arc<Lanes>) -> (Arc<Self>, Inbox) {
         let (waiting, inbox) = mpsc::channel(MAX_WAITING);
-        let (slots, latest) = (Arc::new(Semaphore::new(MAX_WAITING)), Mutex::default());
+        let slots = Arc::new(Semaphore::new(MAX_WAITING));
+        let latest = Mutex::default();
         (Arc::new(Self { core, state, lanes, slots, waiting, latest }), Inbox(inbox))
     }
 
@@ -156,7 +157,8 @@ impl CopyWait {
     /// # Errors
     /// If too few are known to have them at `deadline`.
     pub async fn until(self, revision: u64, deadline: impl Into<Instant>) -> Result<usize, TooFewCopies> {
-        let (copies, wanted) = (&*self.copies, self.wanted);
+        let copies = &*self.copies;
+        let wanted = self.wanted;
         let (reply, counted) = oneshot::channel();
         let counted = async {
             copies.waiting.send(Waiting { revision, wanted, reply }).await.ok()?;
@@ -165,7 +167,8 @@ impl CopyWait {
         if let Ok(Some(count)) = timeout_at(deadline.into(), counted).await {
             return Ok(count);
         }
-        let (synced, voters) = (copies.latest.lock().clone(), copies.core.voters());
+        let synced = copies.latest.lock().clone();
+        let voters = copies.core.voters();
         let wanted = wanted.unwrap_or(voters.len());
         let (holders, missing): (Vec<_>, Vec<_>) =
             voters.into_iter().partition(|id| synced.get(id).is_some_and(|upto| *upto >= revision));
@@ -216,7 +219,8 @@ impl fmt::Display for TooFewCopies {
 /// Runs rounds while requests are waiting.
 pub(crate) async fn run(copies: Arc<Copies>, Inbox(mut inbox): Inbox) {
     while let Some(first) = inbox.recv().await {
-        let (mut waiting, mut pause) = (vec![first], FIRST_PAUSE);
+        let mut waiting = vec![first];
+        let mut pause = FIRST_PAUSE;
         loop {
             while let Ok(next) = inbox.try_recv() {
                 waiting.push(next);

@@ -88,7 +88,8 @@ impl DiskSpace {
 
     /// Checks the free space, and logs when it falls below the reserve or recovers.
     pub(crate) fn look(&self) {
-        let (dir, reserve) = (self.state.dir(), self.reserve);
+        let dir = self.state.dir();
+        let reserve = self.reserve;
         let free = match self.state.fs().free_bytes(dir) {
             Ok(free) => free,
             Err(error) => {
@@ -278,7 +279,9 @@ impl DiskSpace {
 
     /// The error for what this server does not accept.
     pub(crate) fn error(&self) -> NodeError {
-        let (name, free, reserve) = (&self.name, self.free() >> 20, self.reserve() >> 20);
+        let name = &self.name;
+        let free = self.free() >> 20;
+        let reserve = self.reserve() >> 20;
         let cause = if self.is_low() {
             format!(
                 "the disk of {name} has {free} MiB free, less than its reserve of {reserve} MiB, which \

@@ -520,10 +520,12 @@ fn gap_at(distance: Duration) -> Option<Duration> {
 
 /// Runs the proposer's loop for one queue.
 pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
-    let (mut in_flight, mut window) = (FuturesUnordered::new(), IN_FLIGHT);
+    let mut in_flight = FuturesUnordered::new();
+    let mut window = IN_FLIGHT;
     let mut last_sent = Instant::now();
     loop {
-        let (waiting, is_primary) = (inbox.waiting(), proposer.core.is_leader());
+        let waiting = inbox.waiting();
+        let is_primary = proposer.core.is_leader();
         // A follower sends its batch immediately, because the primary combines it with others anyway.
         let limit = match waiting.is_large() || !is_primary {
             _ if inbox.is_express => IN_FLIGHT,

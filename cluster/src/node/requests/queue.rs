@@ -288,7 +288,8 @@ impl Batch {
 
     /// Refuses the groups that are late or abandoned. Returns whether any was late.
     fn refuse_hopeless(&mut self, flight: Duration) -> bool {
-        let (now, mut was_late) = (Instant::now(), false);
+        let now = Instant::now();
+        let mut was_late = false;
         for _ in 0..self.groups.len() {
             let Some(group) = self.groups.pop_front() else { break };
             let is_late = group.is_late(now, flight);
@@ -329,7 +330,8 @@ impl Batch {
     /// its other requests wait for them. Small groups are added at the end.
     fn take_entry(&mut self, max_work: usize) -> Self {
         let is_slow = self.is_slow();
-        let (mut entry, mut prefers_forwarded) = (Self::default(), is_slow);
+        let mut entry = Self::default();
+        let mut prefers_forwarded = is_slow;
         loop {
             let forwarded = prefers_forwarded.then(|| self.first_that_overtakes()).flatten();
             prefers_forwarded = forwarded.is_some();
@@ -351,7 +353,8 @@ impl Batch {
     /// Moves small groups into `entry`, so that a single command does not wait for a backlog of large
     /// batches. Together they stay small, so the backlog loses little time.
     fn add_small_groups(&mut self, entry: &mut Self) {
-        let (mut added, mut is_behind_barrier) = (Size::default(), false);
+        let mut added = Size::default();
+        let mut is_behind_barrier = false;
         for group in std::mem::take(&mut self.groups) {
             is_behind_barrier |= group.turn.is_some();
             let fits = !added.plus(group.size).is_large() && entry.size.plus(group.size).fits_entry();
@@ -611,7 +614,8 @@ impl Inbox {
 
     /// Lets the requests that are ready now enter the queue.
     async fn await_ready(&self) {
-        let (mut size, mut empty) = (self.waiting(), 0);
+        let mut size = self.waiting();
+        let mut empty = 0;
         while size.fits_entry() {
             tokio::task::yield_now().await;
             let before = std::mem::replace(&mut size, self.waiting());

@@ -444,7 +444,8 @@ impl Reader {
         let Some(info) = self.core.member(id) else {
             return Err(self.core.no_primary());
         };
-        let (lane, request) = (self.lanes.to(id, &info), Request::ReadIndex { lease });
+        let lane = self.lanes.to(id, &info);
+        let request = Request::ReadIndex { lease };
         let answer = tokio::select! {
             biased;
             answer = lane.call(&request, ROUND_TIMEOUT) => answer,
@@ -484,7 +485,8 @@ async fn await_round(round: oneshot::Receiver<Result<Round>>, deadline: Instant)
 /// Waits until the index of `round` is applied here.
 async fn await_applied(reader: &Weak<Reader>, round: Round, lease: bool, deadline: Instant) -> Result<Round> {
     let reader = || reader.upgrade().ok_or_else(shutting_down);
-    let (index, mut applied) = (round.index.log_id, reader()?.state.applied());
+    let index = round.index.log_id;
+    let mut applied = reader()?.state.applied();
     let reached = applied.wait_for(|applied| applied.log_id >= index);
     match timeout_at(deadline, reached).await {
         Ok(Ok(_)) => {
@@ -509,9 +511,11 @@ fn shutting_down() -> NodeError {
 
 /// Runs the loop that starts the rounds.
 pub(crate) async fn run(reader: Arc<Reader>, inbox: Inbox) {
-    let (mut rounds, mut last_reads) = (FuturesUnordered::new(), 0);
+    let mut rounds = FuturesUnordered::new();
+    let mut last_reads = 0;
     loop {
-        let (room, is_alone) = (rounds.len() < ROUNDS, last_reads <= 1 && rounds.is_empty());
+        let room = rounds.len() < ROUNDS;
+        let is_alone = last_reads <= 1 && rounds.is_empty();
         let wanted = if rounds.is_empty() || last_reads < CROWD { 1 } else { last_reads };
         let Queue { groups, reads, .. } = tokio::select! {
             biased;

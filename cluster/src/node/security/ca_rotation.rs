@@ -186,7 +186,8 @@ impl CaRotation {
     }
 
     async fn adopt(&self, keys: ClusterKeys) -> Result<()> {
-        let (keyring, is_last) = (self.keyring()?.clone(), !keys.is_replacing());
+        let keyring = self.keyring()?.clone();
+        let is_last = !keys.is_replacing();
         let adopted = keyring.clone();
         let adopted = self.state.blocking().run(move || adopted.adopt(keys)).await;
         let is_new = adopted.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
@@ -230,7 +231,8 @@ impl CaRotation {
     }
 
     async fn record(&self, keys: &ClusterKeys) -> Result<()> {
-        let (certificates, sealed_key) = (keys.authorities.clone(), keys.sealed_key.clone());
+        let certificates = keys.authorities.clone();
+        let sealed_key = keys.sealed_key.clone();
         let command = AccessCommand::SetAuthority(Authority { certificates, sealed_key });
         let command = Command::sessionless(ACCESS_SERVICE, codec::encode(&command));
         match self.proposer.propose_here(command, Instant::now() + COMMIT).await?.result {

@@ -84,7 +84,8 @@ pub(crate) fn check(keyring: &Keyring, identity: &Identity) -> Result<(), KeyErr
 
 /// Renews the certificate if it is due. Returns false if that fails.
 pub(crate) async fn renew(keyring: &Keyring, info: &NodeInfo, blocking: Blocking) -> bool {
-    let (keys, hosts) = (keyring.clone(), hosts_of(info));
+    let keys = keyring.clone();
+    let hosts = hosts_of(info);
     let renewed = blocking.run(move || keys.renew(&hosts)).await;
     let renewed = renewed.map_err(|error| KeyError::Invalid(error.to_string())).flatten();
     match &renewed {

@@ -66,7 +66,8 @@ async fn a_removed_server_that_still_runs_can_be_added_again() {
 
 /// Creates a token for one server, and returns a request of S2 with it.
 async fn request_with_token(node: &Node) -> JoinWithToken {
-    let (secret, joining) = (Secret::new().unwrap(), Joining::new().unwrap());
+    let secret = Secret::new().unwrap();
+    let joining = Joining::new().unwrap();
     let create = AccessCommand::CreateServerToken { hash: secret.hash(), uses: 1, ttl_ms: 3_600_000 };
     let create = Command::sessionless(ACCESS_SERVICE, codec::encode(&create));
     node.propose(create, within(30_000)).await.unwrap();

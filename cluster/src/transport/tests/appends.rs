@@ -28,7 +28,8 @@ fn matches(index: u64) -> AppendReply {
 
 /// Starts a server on a connection of `buffer` bytes. Returns its other end, and the gate.
 pub(super) fn served(buffer: usize) -> (DuplexStream, Arc<Gate>) {
-    let ((near, far), gate) = (tokio::io::duplex(buffer), Arc::new(Gate::default()));
+    let (near, far) = tokio::io::duplex(buffer);
+    let gate = Arc::new(Gate::default());
     let (slot, _) = slots::ConnectionSlots::default().admit(1);
     tokio::spawn(server::connection(Box::new(near), peer::Peer::Anybody, LOCAL, Arc::clone(&gate), slot));
     (far, gate)
@@ -60,7 +61,8 @@ async fn next_reply(pipeline: &mut Pipeline<u64>) -> Result<(u64, AppendReply), 
 /// Sends appends of many sizes, and cancels each write and read that cannot finish at once.
 pub(super) async fn survives_cancellation(dial: Arc<dyn Dial>, peer: String, most_bytes: usize) {
     let mut pipeline = Pipeline::new(Endpoint { dial, peer, route: ROUTE });
-    let (mut unsent, mut answered) = (1..=24, 0);
+    let mut unsent = 1..=24;
+    let mut answered = 0;
     while answered < 24 {
         if pipeline.has_room()
             && let Some(index) = unsent.next()
@@ -79,7 +81,8 @@ pub(super) async fn survives_cancellation(dial: Arc<dyn Dial>, peer: String, mos
 async fn cancelled_writes_never_mix_frames() {
     let (_, dial, mut ends) = HandOut::lane(37);
     tokio::spawn(async move {
-        let (mut near, (mut far, _)) = (ends.recv().await.unwrap(), served(23));
+        let mut near = ends.recv().await.unwrap();
+        let (mut far, _) = served(23);
         tokio::io::copy_bidirectional(&mut near, &mut far).await
     });
     survives_cancellation(dial, "peer".to_owned(), 4096).await;
@@ -168,7 +171,8 @@ async fn a_reply_never_gets_the_tag_of_a_later_request() {
 async fn a_pipeline_replaces_a_silent_connection_and_a_closed_one() {
     let (mut pipeline, mut ends) = pipeline(1 << 16);
     pipeline.send(append(1, 1), 1).await.unwrap();
-    let (_black_hole, begun) = (ends.recv().await.unwrap(), Instant::now());
+    let _black_hole = ends.recv().await.unwrap();
+    let begun = Instant::now();
     let silent = next_reply(&mut pipeline).await.unwrap_err();
     assert!(matches!(silent, CallError::TimedOut { .. }) && begun.elapsed() == REPLY_TIMEOUT, "{silent}");
     for tag in [2, 3] {

@@ -48,9 +48,11 @@ impl Issuer {
 
     /// The keys of a server whose clock is at `now`, and whose certificate was signed at [`NOW`].
     fn keys_at(&self, node_id: NodeId, now: u64) -> Keyring {
-        let (cluster, name) = (hex(&LOCAL.cluster), format!("S{node_id}"));
+        let cluster = hex(&LOCAL.cluster);
+        let name = format!("S{node_id}");
         let subject = Subject { cluster, role: Role::Server, node_id, name, hosts: Vec::new() };
-        let (joining, signed) = (Joining::new().unwrap(), Clock::at(NOW).current_time().unwrap());
+        let joining = Joining::new().unwrap();
+        let signed = Clock::at(NOW).current_time().unwrap();
         let issued = self.authority.admit(&self.sealing_key, &subject, joining.public_key(), signed);
         let dir = self.dirs.path().join(format!("{node_id}-{now}"));
         joining.secrets(issued.unwrap()).unwrap().store(&dir).unwrap();
@@ -118,7 +120,8 @@ async fn another_server_at_the_address_is_not_asked() {
 
 #[tokio::test]
 async fn certificates_that_are_foreign_or_out_of_date_are_refused_on_both_sides() {
-    let (issuer, foreign) = (Issuer::new(), Issuer::new());
+    let issuer = Issuer::new();
+    let foreign = Issuer::new();
     let server = serve_as(issuer.keys(LOCAL.node)).await;
     let call = async |keyring| lane_as(keyring, &server, ROUTE).call(&QUICK, LIMIT).await;
     refused(call(foreign.keys(ROUTE.from)).await, "signed by an unknown authority");
@@ -136,8 +139,10 @@ async fn certificates_that_are_foreign_or_out_of_date_are_refused_on_both_sides(
 
 #[tokio::test]
 async fn the_port_refuses_a_certificate_of_another_authority_or_of_an_administrator() {
-    let (issuer, foreign) = (Issuer::new(), Issuer::new());
-    let (server, own) = (serve_as(issuer.keys(LOCAL.node)).await, issuer.keys(ROUTE.from));
+    let issuer = Issuer::new();
+    let foreign = Issuer::new();
+    let server = serve_as(issuer.keys(LOCAL.node)).await;
+    let own = issuer.keys(ROUTE.from);
     let certificates = [
         (own.caller_config(), true),
         (foreign.keys(ROUTE.from).caller_config(), false),
@@ -164,7 +169,8 @@ async fn a_plain_connection_to_a_secured_port_fails_with_that_cause_and_so_does_
 
 #[tokio::test]
 async fn a_server_without_a_certificate_may_only_join_the_cluster_that_its_token_names() {
-    let (issuer, foreign) = (Issuer::new(), Issuer::new());
+    let issuer = Issuer::new();
+    let foreign = Issuer::new();
     let server = serve_as(issuer.keys(LOCAL.node)).await;
     let lane = |authority| {
         let config = joining_config(authority, &Clock::at(NOW)).unwrap();
@@ -200,7 +206,8 @@ struct Starved(PeerAcceptor);
 
 impl Dial for Starved {
     fn dial<'a>(&'a self, _: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Stream>>> {
-        let (acceptor, (near, far)) = (self.0.clone(), tokio::io::duplex(64 << 10));
+        let acceptor = self.0.clone();
+        let (near, far) = tokio::io::duplex(64 << 10);
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(5)).await;
             acceptor.accept(Box::new(far)).await.map(drop)

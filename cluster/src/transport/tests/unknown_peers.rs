@@ -21,7 +21,8 @@ fn request(cluster: ClusterId, content: impl Into<Bytes>) -> Vec<u8> {
 async fn exchange(bytes: &[u8]) -> (Vec<u8>, u64) {
     let (mut far, _) = served(1 << 20);
     far.write_all(bytes).await.unwrap();
-    let (mut answer, begun) = (Vec::new(), Instant::now());
+    let mut answer = Vec::new();
+    let begun = Instant::now();
     timeout(1000 * SECOND, far.read_to_end(&mut answer)).await.expect("it ends").unwrap();
     (answer, begun.elapsed().as_secs())
 }

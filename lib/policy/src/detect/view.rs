@@ -203,7 +203,8 @@ impl Views {
 /// Then the detector was restarted: there cannot be two, because a detector locks its server's
 /// directory.
 fn same_place(holder: &Viewed, report: &Report) -> bool {
-    let (known, new) = (&holder.origin, &report.origin);
+    let known = &holder.origin;
+    let new = &report.origin;
     let same_url = holder.lfd_url == report.lfd_url;
     match known.boot.is_empty() || new.boot.is_empty() {
         // Without `/proc`, a detector does not know its boot id.

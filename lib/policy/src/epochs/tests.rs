@@ -38,7 +38,8 @@ fn first() -> Epoch {
 
 /// Decides as if any open challenge had been open for long enough.
 fn decide(last: &Epoch, challenger: &Challenger) -> Decision {
-    let (trail, mut watch) = (Trail::new("here", last.clone(), None), Stopwatch::default());
+    let trail = Trail::new("here", last.clone(), None);
+    let mut watch = Stopwatch::default();
     watch.note(&challenger.decide(&trail, None), Duration::ZERO);
     challenger.decide(&trail, watch.waited(SHORT_WAIT, SHORT_WAIT))
 }

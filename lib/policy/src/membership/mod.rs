@@ -222,7 +222,8 @@ pub fn plan(seen: &Seen) -> Plan {
     });
     plan.waits.append(&mut turn.waits);
     plan.notes.append(&mut turn.notes);
-    let (data, target) = (turn.data_voters(), seen.settings.target_size);
+    let data = turn.data_voters();
+    let target = seen.settings.target_size;
     let spare = seen.members.iter().any(|member| !member.voter && !member.witness);
     if data < target && !spare && plan.change.is_none() {
         plan.notes
@@ -371,7 +372,9 @@ impl<'a> Turn<'a> {
             member
                 .is_some_and(|member| !member.fenced && member.silent.is_none() && member.view_dead.is_none())
         };
-        let (live, quorum, floor) = (ids.iter().filter(live).count(), majority(ids.len()), self.floor());
+        let live = ids.iter().filter(live).count();
+        let quorum = majority(ids.len());
+        let floor = self.floor();
         if live < quorum {
             self.waits.push(format!(
                 "cannot {what}: only {live} of {} voters would be live, and {quorum} are needed",
@@ -461,7 +464,9 @@ fn replace_dead(turn: &mut Turn<'_>) -> Decision {
 
 /// Gives the vote of a dead voter to a spare. Without one, the voter keeps it until it is overdue.
 fn replace_or_keep(turn: &mut Turn<'_>, dead: &Member) -> Decision {
-    let (voters, target, why) = (turn.data_voters(), turn.seen.settings.target_size, turn.why_dead(dead));
+    let voters = turn.data_voters();
+    let target = turn.seen.settings.target_size;
+    let why = turn.why_dead(dead);
     let spare = turn.candidate(false);
     // These cases belong to `shrink` and `fill`. A learner that can get a vote of its own is no spare.
     if voters > target || voters < target && spare.is_some() {
@@ -558,7 +563,8 @@ fn lead_without_witness(turn: &mut Turn<'_>) -> Decision {
 /// third one.
 fn spare_witness(turn: &mut Turn<'_>) -> Decision {
     let witness = turn.voters().find(|member| member.witness)?;
-    let (data, target) = (turn.data_voters(), turn.seen.settings.target_size);
+    let data = turn.data_voters();
+    let target = turn.seen.settings.target_size;
     // The witness keeps its vote if the floor requires it.
     if data >= 3 && turn.voters().count() > turn.floor() || target == 1 {
         let why = format!("{data} of {target} data servers vote, so the witness does not need to");
@@ -575,7 +581,8 @@ fn spare_witness(turn: &mut Turn<'_>) -> Decision {
 /// Promotes a learner if there are fewer data voters than the target size, and the witness if there
 /// are two data voters.
 fn fill(turn: &mut Turn<'_>) -> Decision {
-    let (data, target) = (turn.data_voters(), turn.seen.settings.target_size);
+    let data = turn.data_voters();
+    let target = turn.seen.settings.target_size;
     if data < target {
         if let Some(new) = turn.candidate(false) {
             let why = format!("{new} has caught up, and only {data} of {target} data servers vote");
@@ -600,7 +607,8 @@ fn fill(turn: &mut Turn<'_>) -> Decision {
 /// Demotes a data voter if there are more than the target size: the one that has been away longest, or
 /// else one that lags, or else the newest. The primary stays.
 fn shrink(turn: &mut Turn<'_>) -> Decision {
-    let (data, target) = (turn.data_voters(), turn.seen.settings.target_size);
+    let data = turn.data_voters();
+    let target = turn.seen.settings.target_size;
     let spare = || turn.voters().filter(|member| !member.witness && member.id != turn.primary);
     let old = (data > target).then(spare)?.max_by_key(|member| {
         (turn.is_lost(member), member.silent, member.view_dead, member.steady.is_none(), member.id)

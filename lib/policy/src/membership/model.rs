@@ -108,7 +108,8 @@ impl World {
         let member = |(&id, &(server, voter)): (&NodeId, &(u8, bool))| {
             let (node, up) = self.servers[usize::from(server)];
             let other = node.filter(|node| up && *node != id).map(Other::Node);
-            let (runs, dead) = (self.runs(id), !up || other.is_some());
+            let runs = self.runs(id);
+            let dead = !up || other.is_some();
             Member {
                 id,
                 name: format!("S{server}"),
@@ -162,7 +163,8 @@ impl World {
             }
             Step::Send(manager) => {
                 if let Some((change, membership)) = self.decided[manager].take() {
-                    let (had, before) = (self.primary.is_some(), self.membership);
+                    let had = self.primary.is_some();
+                    let before = self.membership;
                     self.carry_out(change, membership);
                     if had && self.membership != before && !self.live(&self.voters()) {
                         self.broken = Some("a change took the majority away");

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn times_add_up_while_a_condition_lasts() {
-        let (mut observer, begin) = (Observer::default(), Instant::now());
+        let mut observer = Observer::default();
+        let begin = Instant::now();
         for (second, view_dead, silent, expected) in [
             (0, true, false, (Some(0), None, Some(0))),
             (1, true, true, (Some(1), Some(0), None)),
@@ -94,7 +95,8 @@ mod tests {
 
     #[test]
     fn a_stall_of_the_manager_counts_for_one_step() {
-        let (mut observer, begin) = (Observer::default(), Instant::now());
+        let mut observer = Observer::default();
+        let begin = Instant::now();
         observer.look(&look(7, true, true), begin);
         let later = observer.look(&look(7, true, true), begin + SECOND * 3_600);
         assert_eq!(later[&7].silent, Some(LONGEST_STEP));

@@ -34,7 +34,10 @@ struct Runner {
 impl Default for Runner {
     fn default() -> Self {
         let settings = Settings { target_size: 3, stabilization: Duration::from_secs(10), relaunch: true };
-        let (members, down, strays, refused) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let members = Vec::new();
+        let down = Vec::new();
+        let strays = Vec::new();
+        let refused = Vec::new();
         let seen = Seen { settings, view: true, primary: None, joint: false, members, down, strays, refused };
         Self { seen }
     }
@@ -46,7 +49,9 @@ impl Runner {
         let id = next(args)?.parse()?;
         let words: Vec<&str> = std::iter::from_fn(|| args.next_pos()).collect();
         let mut seconds = |key| Ok::<_, Box<dyn Error>>(parsed(args.take_key(key))?.map(Duration::from_secs));
-        let (silent, view_dead, steady) = (seconds("silent")?, seconds("dead")?, seconds("steady")?);
+        let silent = seconds("silent")?;
+        let view_dead = seconds("dead")?;
+        let steady = seconds("steady")?;
         let steady = steady.or_else(|| (silent.is_none() && !words.contains(&"lagging")).then_some(HOUR));
         let other = match args.take_key("other") {
             Some("foreign") => Some(Other::Foreign),

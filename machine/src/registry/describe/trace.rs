@@ -144,7 +144,8 @@ impl Tracer {
     }
 
     fn tuple(&mut self, len: usize, unnamed: usize) -> Traced {
-        let (mut items, mut samples) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut samples = Vec::new();
         while items.len() < len && samples.len() == items.len() && self.probes_left > 0 {
             let item = self.inner(samples.clone(), unnamed);
             items.push(item.schema);
@@ -191,7 +192,8 @@ impl Tracer {
     }
 
     fn structure(&mut self, fields: &'static [&'static str]) -> Traced {
-        let (mut properties, mut samples) = (Map::new(), BTreeMap::new());
+        let mut properties = Map::new();
+        let mut samples = BTreeMap::new();
         for &field in fields {
             let Traced { schema, sample } = self.inner(vec![field.into()], 0);
             if sample.as_ref().is_some_and(|sample| self.is_alias(field, sample)) {
@@ -201,7 +203,8 @@ impl Tracer {
             samples.extend(sample.map(|sample| (field, sample)));
         }
         // A struct names its first missing field. Supply that one, and ask again.
-        let (mut required, mut entries) = (Vec::new(), Vec::new());
+        let mut required = Vec::new();
+        let mut entries = Vec::new();
         let mut result = self.ask(Some(&entries));
         while let Stop::Missing(field) = result
             && properties.contains_key(field)
@@ -232,7 +235,8 @@ impl Tracer {
     }
 
     fn enumeration(&mut self, variants: &'static [&'static str]) -> Traced {
-        let (mut options, mut samples) = (Vec::new(), Vec::new());
+        let mut options = Vec::new();
+        let mut samples = Vec::new();
         for &variant in variants {
             let content = self.within(vec![variant.into()], |tracer| match tracer.ask(None) {
                 Stop::Expects(Expected::UnitVariant) => None,

@@ -115,7 +115,9 @@ impl Header {
     pub(super) fn entries(&self, batch: &[u8]) -> Option<Vec<(Entry, Span)>> {
         let end = HEADER.checked_add(usize::try_from(self.length).ok()?)?;
         let content = batch.get(..end)?;
-        let (mut entries, mut digest, mut at) = (Vec::new(), crc32fast::Hasher::new(), HEADER);
+        let mut entries = Vec::new();
+        let mut digest = crc32fast::Hasher::new();
+        let mut at = HEADER;
         while at < end {
             let length = u32_at(content, at + 4)? as usize;
             let record = content.get(at..at.checked_add(length)?)?;
@@ -130,7 +132,9 @@ impl Header {
     /// The entries of a damaged batch, in order. `None` stands for one or more that cannot be read.
     pub(super) fn intact_entries(&self, batch: &[u8]) -> Vec<Option<Entry>> {
         let content = &batch[..batch.len().min(HEADER + self.length as usize)];
-        let (mut entries, mut digest, mut at) = (Vec::new(), crc32fast::Hasher::new(), HEADER);
+        let mut entries = Vec::new();
+        let mut digest = crc32fast::Hasher::new();
+        let mut at = HEADER;
         while let Some(length) = u32_at(content, at + 4).map(|length| length as usize)
             && length >= ENTRY
             && let Some(record) = content.get(at..at + length)

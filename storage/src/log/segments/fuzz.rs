@@ -29,7 +29,8 @@ struct Batch {
 
 impl Batch {
     fn into_bytes(mut self) -> Vec<u8> {
-        let (mut bytes, mut digest) = (vec![0; HEADER], crc32fast::Hasher::new());
+        let mut bytes = vec![0; HEADER];
+        let mut digest = crc32fast::Hasher::new();
         for entry in &self.entries {
             let rest = [&(8 + entry.len() as u32).to_le_bytes()[..], entry].concat();
             let checksum = crc32fast::hash(&rest).to_le_bytes();
@@ -72,7 +73,8 @@ fn batch(segment: u64, index: u64, last: u64) -> Batch {
 }
 
 fn is_intact(files: &BTreeMap<u64, Vec<u8>>) -> io::Result<bool> {
-    let (fs, dir) = (SimDisk::new(1).fs(), Path::new("/log"));
+    let fs = SimDisk::new(1).fs();
+    let dir = Path::new("/log");
     fs.create_dirs(dir, 0o700)?;
     for (number, bytes) in files {
         fs.open(&dir.join(disk::name(*number)), Open::REPLACE)?.write_all(bytes)?;

@@ -117,11 +117,14 @@ pub(super) fn create(
     extent: &Extent,
     entries: impl Iterator<Item = Entry>,
 ) -> io::Result<()> {
-    let (log, mut segment, mut last) = (Runtime::thread_rng().random(), 1, extent.purged);
+    let log = Runtime::thread_rng().random();
+    let mut segment = 1;
+    let mut last = extent.purged;
     let mut entries = entries.peekable();
     // Each file has one batch. The first one can be empty.
     while segment == 1 || entries.peek().is_some() {
-        let (mut batch, mut digest) = (vec![0; HEADER], crc32fast::Hasher::new());
+        let mut batch = vec![0; HEADER];
+        let mut digest = crc32fast::Hasher::new();
         while batch.len() < NEW_FILE
             && let Some(entry) = entries.next()
         {
@@ -129,7 +132,8 @@ pub(super) fn create(
             last = Some(entry.log_id);
         }
         let length = (batch.len() - HEADER) as u64;
-        let (to, digest) = (from + STEP + length, digest.finalize());
+        let to = from + STEP + length;
+        let digest = digest.finalize();
         let extent = Extent { last, committed: extent.committed.min(last), ..extent.clone() };
         Header { log, segment, from, to, length, digest, extent }.write(&mut batch);
         batch.resize(padded(batch.len() as u64) as usize, 0);

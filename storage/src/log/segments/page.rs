@@ -30,7 +30,9 @@ pub(in crate::log) struct OnDisk {
 impl SegmentLog {
     /// Selects the entries `from..to`, up to about `max_bytes`, but at least one if any exists.
     pub(in crate::log) fn page(&self, from: u64, to: u64, max_bytes: usize) -> Page {
-        let (mut entries, mut cached, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut cached = Vec::new();
+        let mut bytes = 0;
         let range = self.index.range();
         let first = from.max(range.start);
         let found =
@@ -48,7 +50,8 @@ impl SegmentLog {
 
     /// Like [`Self::page`], but ignores the cache. Also returns the index of the last selected entry.
     pub(in crate::log) fn stored(&self, from: u64, to: u64, max_bytes: usize) -> Option<(OnDisk, u64)> {
-        let (mut entries, mut bytes) = (Vec::<(LogId, Location)>::new(), 0);
+        let mut entries = Vec::<(LogId, Location)>::new();
+        let mut bytes = 0;
         for index in from.max(self.index.range().start)..to {
             let Some((log_id, (location, _))) = self.log_id(index).zip(self.index.get(index)) else { break };
             // The disk also reads the unused rest of each batch.
@@ -85,7 +88,8 @@ impl OnDisk {
     /// Like [`Self::read`], but from the disk. The page cache would hide what has changed there.
     pub(in crate::log) fn read_uncached(&self) -> io::Result<Vec<Entry>> {
         for run in self.entries.chunk_by(|(_, a), (_, b)| a.segment == b.segment) {
-            let (first, last) = (run[0].1, run[run.len() - 1].1);
+            let first = run[0].1;
+            let last = run[run.len() - 1].1;
             let start = u64::from(first.span.offset) / BLOCK as u64 * BLOCK as u64;
             let end = padded(u64::from(last.span.offset + last.span.length));
             self.fs.open(&self.dir.join(disk::name(first.segment)), Open::READ)?.evict(start, end - start);

@@ -274,7 +274,9 @@ impl Work {
     fn prepare_next(&mut self, at: Position) {
         let Position { segment, size, .. } = at.next_file(self.size_limit);
         let wants_zeros = self.mean_batch < LARGE_BATCH;
-        let (fs, dir, old) = (Arc::clone(&self.fs), self.dir.clone(), self.spare.pop_front());
+        let fs = Arc::clone(&self.fs);
+        let dir = self.dir.clone();
+        let old = self.spare.pop_front();
         if fs.is_simulated() {
             self.next =
                 Some(NextFile::Prepared(disk::prepare(&fs, &dir, segment, size, old, || wants_zeros)));

@@ -112,11 +112,13 @@ async fn a_conversion_can_be_interrupted_at_any_step() {
             std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
         }
     };
-    let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old = tempfile::tempdir().unwrap();
+    let new = tempfile::tempdir().unwrap();
     let mark = write_old_log(old.path());
     write_old_log(new.path());
     drop(check(&new, &mark));
-    let (old, new) = (old.path().join("log"), new.path().join("log"));
+    let old = old.path().join("log");
+    let new = new.path().join("log");
     let steps: [Leave; 6] = [
         &|log, _| copy(&old, log),
         &|log, beside| {

@@ -102,9 +102,12 @@ async fn a_log_that_is_cut_at_any_length_survives_a_write_and_a_second_start() {
             true => log.save_vote(&vote(2)).await.unwrap(),
             false => append(&mut log, vec![entry_of(1, 250, 3_700), entry_of(1, 251, 200)]).await,
         }
-        let (end, whole_log, file) = (log.disk_bytes() as usize, log.mark(), files(&dir).pop().unwrap());
+        let end = log.disk_bytes() as usize;
+        let whole_log = log.mark();
+        let file = files(&dir).pop().unwrap();
         drop(log);
-        let (whole, needed) = (std::fs::read(&file).unwrap(), used(&file) as usize);
+        let whole = std::fs::read(&file).unwrap();
+        let needed = used(&file) as usize;
         // The block of a vote has nothing but zeros after its header.
         let last = if is_vote { start + 300 } else { end };
         let step = if std::env::var_os("QUORATE_TEST_ALL_DAMAGE").is_some() { 1 } else { 5 };

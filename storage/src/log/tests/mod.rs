@@ -157,7 +157,8 @@ async fn entries_evicted_from_the_cache_are_read_from_disk() {
 async fn a_read_that_waits_for_the_disk_blocks_nothing_and_survives_a_purge() {
     let (dir, mut log, all) = uncached_log(50).await;
     // Opening a named pipe waits until it has a writer.
-    let (pipe, file) = (dir.path().join("pipe"), files(&dir).remove(0));
+    let pipe = dir.path().join("pipe");
+    let file = files(&dir).remove(0);
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
     std::fs::remove_file(&file).unwrap();
     std::fs::hard_link(&pipe, &file).unwrap();

@@ -59,7 +59,9 @@ mod tests {
     fn a_continuing_refusal_is_logged_once_a_minute() {
         let info =
             NodeInfo { name: "S2".to_owned(), url: String::new(), peer: "h:1".to_owned(), witness: false };
-        let (refused, begin, second) = (Conflicts::default(), Instant::now(), Duration::from_secs(1));
+        let refused = Conflicts::default();
+        let begin = Instant::now();
+        let second = Duration::from_secs(1);
         let news = |at: u32| refused.should_log(&info, second * 2, begin + second * at);
         // A server that was wiped twice: it is accepted a moment later each time.
         assert!([0, 1, 10, 11].into_iter().all(|at| !news(at)));

@@ -86,7 +86,8 @@ impl Joins {
         checkpoints: Arc<Checkpoints>,
         keyring: Option<Keyring>,
     ) -> Self {
-        let (removed, conflicts) = (RemovedServers::default(), Conflicts::default());
+        let removed = RemovedServers::default();
+        let conflicts = Conflicts::default();
         Self {
             core,
             lanes,
@@ -182,7 +183,8 @@ impl Joins {
             return Err(NodeError::not_applied(Code::Refused, text));
         };
         let JoinWithToken { join, secret, public_key } = &request;
-        let (hash, request) = (secret.hash(), secret.hash_with(&codec::encode(&(join, public_key))));
+        let hash = secret.hash();
+        let request = secret.hash_with(&codec::encode(&(join, public_key)));
         // A new primary may not have applied the token yet, and its refusal would be final.
         let term = self.core.metrics.borrow_watched().current_term;
         self.proposer.caught_up_with(term).await?;
@@ -399,7 +401,9 @@ impl Joins {
     /// Creates the error, and logs the refusal if it has lasted for `patience`.
     fn refuse_conflict(&self, info: &NodeInfo, text: String, patience: Duration) -> NodeError {
         if self.conflicts.should_log(info, patience, Instant::now()) {
-            let (name, peer, url) = (&info.name, &info.peer, &info.url);
+            let name = &info.name;
+            let peer = &info.peer;
+            let url = &info.url;
             tracing::warn!(
                 %name, %peer, %url, why = %text,
                 "refused a second server with the same name or address"

@@ -95,7 +95,8 @@ impl Drop for Turn {
 impl Proposer {
     pub(crate) fn submit(&self, command: Command, turn: Option<u64>) -> Result<Submitted> {
         self.check_room([&command])?;
-        let (commands, deadline) = (&Arc::new(vec![command]), Instant::now() + FORWARD_TIMEOUT);
+        let commands = &Arc::new(vec![command]);
+        let deadline = Instant::now() + FORWARD_TIMEOUT;
         let request = Submission { commands, deadline, forwarded: true, turn };
         self.queue.submit(&request, || self.check_accepts()).map(Submitted)
     }

@@ -61,7 +61,9 @@ async fn requests_that_arrive_together_are_admitted_once_and_get_their_own_outco
         };
         queue.submit(&request(&commands(bodies)), admit).unwrap()
     };
-    let (cancelled, second, third) = (submit(&[1]), submit(&[2, 3]), submit(&[4]));
+    let cancelled = submit(&[1]);
+    let second = submit(&[2, 3]);
+    let third = submit(&[4]);
     drop(cancelled);
     sleep(Duration::from_secs(1)).await;
     let later = submit(&[5]);
@@ -78,7 +80,8 @@ async fn requests_that_arrive_together_are_admitted_once_and_get_their_own_outco
 #[tokio::test(start_paused = true)]
 async fn each_request_times_out_at_its_own_deadline() {
     let (queue, _inbox) = Queue::new(Memory::default());
-    let (begun, one) = (Instant::now(), commands(&[1]));
+    let begun = Instant::now();
+    let one = commands(&[1]);
     let slow = send(&queue, &request(&one));
     let quick = send(&queue, &Submission { deadline: begun + LIMIT / 5, ..request(&one) });
     for (pending, limit) in [(quick, LIMIT / 5), (slow, LIMIT)] {
@@ -225,7 +228,8 @@ async fn offer(load: u32, seconds: u32) -> Vec<(Option<NodeError>, Duration)> {
     let full = Arc::new(vec![Command::sessionless("none", vec![1; MAX_ENTRY_BYTES * 2 / 3])]);
     let mut answers = Vec::new();
     for _ in 0..10 * load * seconds {
-        let (begun, pending) = (Instant::now(), queue.submit(&request(&full), || Ok(())));
+        let begun = Instant::now();
+        let pending = queue.submit(&request(&full), || Ok(()));
         answers.push(tokio::spawn(async move {
             let answer = async { pending?.outcomes().await.map(drop) };
             (answer.await.err(), begun.elapsed())

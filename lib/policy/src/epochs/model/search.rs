@@ -208,7 +208,9 @@ impl Search {
         let last = world.locations[place].last.clone();
         let number = last.as_ref().map_or(0, |last| last.number);
         if next.number > number {
-            if let Some(last) = last.filter(|_| next.kind != Kind::Challenge) {
+            if let Some(last) = last
+                && next.kind != Kind::Challenge
+            {
                 self.check_epoch(world, at, place, &last, &next);
             }
             world.locations[place].last = Some(next);
