@@ -1,5 +1,13 @@
 //! The client's session in the cluster. It is opened with the first command, and kept alive while
 //! the client exists.
+//!
+//! Each command takes a [`Ticket`] with the session's next sequence, and keeps it for all its attempts. The
+//! cluster applies a sequence once, so those attempts are safe. A task sends a keep-alive three times in each
+//! TTL.
+//!
+//! For example, a program is suspended for longer than the TTL, and the cluster ends its session. A command
+//! that was in flight may or may not have been applied, and nobody knows any more. So it fails with an
+//! unknown outcome instead of being sent in the next session, where it could count twice.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,5 +1,18 @@
 //! Executes a request, from its first attempt to its reply or error.
 //!
+//! Each *attempt* sends the request to one server. A reply or a refusal ends the request. Anything else leads
+//! to the next attempt, at the primary if the server has named one, until the deadline. The request remembers
+//! whether any attempt may have been applied, because that decides its error:
+//!
+//! ```text
+//! S1  the connection breaks after the request was sent   may be applied
+//! S2  no_primary                                         not applied
+//! S3  the reply, from the session if S1 has applied it   done
+//! ```
+//!
+//! Had the deadline come before S3, the error would be [`Error::Unknown`](crate::Error::Unknown), although S2
+//! has applied nothing.
+//!
 //! Invariant: a request that may have been applied is only retried if that is safe, because it
 //! changes nothing or has a session and sequence. Otherwise, it fails at once with an unknown
 //! outcome.

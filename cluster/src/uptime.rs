@@ -1,6 +1,11 @@
 //! The uptime that a primary logs: a clock that stops while the cluster cannot serve
 //! (design/state-machine.md).
 //!
+//! Sessions and leases expire by this clock. By the wall clock, an outage would end all of them, although
+//! their clients had no chance to renew. For example, a lease is renewed for 10 s at the uptime 500 s, and
+//! the cluster then has no quorum for an hour. The next primary continues near 500 s, so the holder still has
+//! most of its 10 s.
+//!
 //! Each term continues from the last logged uptime. The clock then runs on evidence that the primary
 //! can commit, for a *grace* time after the last such evidence.
 //!

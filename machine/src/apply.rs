@@ -1,4 +1,24 @@
 //! Applies a committed entry, delta by delta.
+//!
+//! An entry first sets the clocks and the limits that the primary has logged with it, so no replica reads its
+//! own clock or its free memory. Then each delta gets the next revision, and passes these steps. A step
+//! that fails gives the delta its outcome, and the entry continues.
+//!
+//! 1. Its author's permissions must be unchanged since the server checked them.
+//! 2. Its session must admit it. A sequence that the session knows gets the stored outcome.
+//! 3. An idempotency key that has a stored reply gets that.
+//! 4. Its fencing token, if it has one, must be held.
+//! 5. Its service runs the command, and the session stores the outcome.
+//!
+//! For example, a client loses the reply to an add, and sends it again. The log then has both deltas:
+//!
+//! ```text
+//! revision 41  session 7, sequence 3  counter add 5   runs, and stores the reply 12
+//! revision 42  session 7, sequence 3  counter add 5   returns the stored reply 12
+//! ```
+//!
+//! A refusal is an outcome like any other. An [`ApplyError`] is not: a damaged row or an unreadable command
+//! would make this replica differ from the others, so the server stops.
 
 mod enclosed;
 

@@ -1,4 +1,19 @@
 //! Deltas, which are commands as stored in the log, and their outcomes.
+//!
+//! Raft replicates opaque entries, and each one costs every server a sync. So an entry holds many deltas: the
+//! primary's time, the number of deltas, and then *runs*. A run has consecutive commands of one session and
+//! one service, so a batch states those only once. A run without deltas is a *mark*, which carries something
+//! else, such as the uptime, or the author or the fence of what follows:
+//!
+//! ```text
+//! time, 3 deltas
+//! mark  uptime
+//! run   session 7, sequence 3, "counter", 2 deltas   [add 5] [add 1]
+//! mark  fence 19
+//! run   session 9, sequence 1, "register", 1 delta   [set "done"]
+//! ```
+//!
+//! A new fact becomes a new kind of mark, so the bytes of old entries keep their meaning.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -1,6 +1,21 @@
 //! Sessions, which make retries harmless. This module opens, expires and closes them; [`replies`](super::replies)
 //! stores their replies. Their deadlines are on the uptime, so an outage ends no session.
 //!
+//! A client that gets no reply cannot know whether its command was applied. So it opens a session, numbers
+//! its commands from 1, and repeats a command with the same number. The session is part of the replicated
+//! state, so a new primary recognises the repeat too. Each command also says up to which number the client
+//! has its replies, and the session forgets those:
+//!
+//! ```text
+//! sequence 1, acked 0   applied; the session stores reply 1
+//! sequence 2, acked 0   applied; it stores replies 1 and 2
+//! sequence 1, acked 0   a repeat, which gets the stored reply
+//! sequence 3, acked 2   applied; it stores only reply 3
+//! sequence 1, acked 0   a late copy, which is refused
+//! ```
+//!
+//! A session that has expired refuses all commands. It cannot tell any more which ones it has applied.
+//!
 //! A client of the text port knows only its name, so it cannot notice that it has got a new session. Its
 //! session is therefore *shared*: it serves the tokens of all text ports, and outlasts them and a restore.
 

@@ -5,6 +5,10 @@
 //! global fault detector. Several managers may run. Each request for a change names the membership
 //! and the settings on which the decision was based. So if two managers decide the same change, the
 //! cluster makes it once.
+//!
+//! For example, S3 dies, and two managers both plan to give its vote to S4. The first request changes the
+//! membership. The second one names the old membership, so the primary refuses it. That manager then observes
+//! again, and finds nothing to do.
 
 mod act;
 mod http;

@@ -1,5 +1,18 @@
 //! Handles single commands: converts them from JSON to the encoding in the log, and their replies
 //! back to JSON.
+//!
+//! The gateway knows no service. It finds one by the name in the path, and that service's types decode the
+//! body. So a user's own service gets its HTTP API without any code here, and a malformed command never
+//! reaches the log:
+//!
+//! ```text
+//! POST /v1/counter/add            the service, and the variant of its command
+//! Quorate-Session: 7              these two identify a retry
+//! Quorate-Sequence: 3
+//! {"name":"hits","amount":5}      the fields of the variant
+//! ```
+//!
+//! The [pipeline](crate::pipeline) then checks and proposes the command, as it does for the other ports.
 
 use std::mem::take;
 use std::pin::pin;

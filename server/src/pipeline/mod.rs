@@ -3,6 +3,9 @@
 //! checks whether this server serves clients, waits for a primary, calls the hooks, sets the time
 //! limits, and converts replies to JSON.
 //!
+//! For example, `POST /v1/counter/add` and Redis's `INCRBY` arrive in different forms, but each becomes a
+//! command here. So a new check, such as a permission or a limit, is written once, and no port can miss it.
+//!
 //! Permissions are checked in the state that a request uses. A query is checked in the state that it
 //! reads. A command is checked here before it is proposed, and refused by the machine if a token was
 //! revoked since. Then it is checked and proposed again.

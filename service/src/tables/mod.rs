@@ -1,5 +1,10 @@
 //! Typed, ordered tables, stored as rows of bytes.
 //!
+//! A [`Table`] is only a name with the types of its keys and values, so a service declares it as a constant.
+//! Keys are encoded so that their bytes sort like their values, and a range of keys is a range of rows. For
+//! example, a table with the key `(desk, number)` has the tickets of each desk together, in the order of
+//! their numbers.
+//!
 //! A service accesses its own namespace: the key of a row is `service 0x00 table 0x00 key`.
 //! The trait [`Rows`] hides how the rows are stored.
 //!

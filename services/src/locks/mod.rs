@@ -1,5 +1,15 @@
 //! Leases, and locks that belong to them.
 //!
+//! A holder can be paused for longer than its lease, and then continue as if it still had the lock. The lock
+//! cannot prevent that, but its token can: a write that carries it is refused once the grant has ended.
+//!
+//! ```text
+//! A acquires "report"         granted, token 5
+//! B acquires "report"         waits
+//! A's lease expires           B is granted, token 6
+//! A writes with the token 5   refused: fenced
+//! ```
+//!
 //! - A *lease* lives until the uptime reaches its deadline, or it is revoked. It never lives
 //!   again, and its id is never reused. Its rows go later, a bounded number at a time.
 //! - A *claim* is a lease's request for a lock. It waits, or it has been *granted* with a fencing

@@ -1,5 +1,20 @@
 //! The delta log: votes, entries and commit marks in one ordered sequence of files.
 //!
+//! This is Raft's log, and also the write-ahead log of the tables. The log only appends: a vote, a
+//! truncation and a purge are records too. A call queues its record and returns. One thread writes and syncs
+//! all that is queued, and then completes the callbacks. So the entries that arrive during a sync share the
+//! next one (*group commit*):
+//!
+//! ```text
+//! append 10   the thread syncs entry 10
+//! append 11   waits
+//! append 12   waits
+//!             entry 10 is acknowledged; one sync now covers entries 11 and 12
+//! ```
+//!
+//! After a crash, a torn last write looks like a log that has lost its end. The [`LogMark`] tells them apart:
+//! it records where the log ended at the last sync, outside of the log's files.
+//!
 //! Invariants:
 //! - Acknowledged writes are synced to disk: votes when [`DeltaLog::save_vote`] returns, entries when
 //!   their `IOFlushed` is completed.

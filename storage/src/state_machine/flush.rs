@@ -1,4 +1,15 @@
 //! Flushes: writes the changed rows to the tables, after the log has synced their entries.
+//!
+//! A flush can take seconds, and commands must go on meanwhile. So it works in steps:
+//!
+//! 1. It freezes the changed rows, which takes constant time. They are the state at one revision.
+//! 2. It syncs the log, so that a power cut cannot leave the tables ahead of it.
+//! 3. It copies the frozen rows, a few thousand for each turn of the state's lock.
+//! 4. It writes the copies and their position as one atomic batch, on a blocking thread.
+//! 5. It marks the rows as clean, again in turns.
+//!
+//! For example, a counter is 5 at the freeze, and an add makes it 6 before step 3 has reached it. The add
+//! then copies the 5 first. This flush writes 5, and the next one 6.
 
 use std::io;
 use std::sync::Arc;

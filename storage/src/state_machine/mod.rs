@@ -1,5 +1,17 @@
 //! Connects the machine to openraft and to the disk: apply, flush, snapshot, install.
 //!
+//! `apply` changes rows only in memory, because the log has already made the entry durable. From time to
+//! time, a *flush* writes the changed rows to the tables, with the id of the last entry that they contain. A
+//! start opens the tables, and applies the committed entries after that id again:
+//!
+//! ```text
+//! log      … 98 99 100 | 101 102 103
+//! tables   as of 100   | lost in a crash, and replayed
+//! ```
+//!
+//! A follower that needs entries which the primary has purged gets a snapshot instead. An *install* builds
+//! new tables from it in another directory, so a failure leaves the old ones intact.
+//!
 //! These rules make a crash harmless (docs/book/src/architecture.md):
 //! - A flush first syncs the delta log, so the log on disk contains all entries that the flush
 //!   covers.

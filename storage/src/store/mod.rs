@@ -1,4 +1,16 @@
 //! The store: the rows on disk, as the last flush wrote them. Only this folder uses sled.
+//!
+//! The store is one ordered map of bytes. All tables of all services share it, by the prefixes of their keys.
+//! It changes only by whole flushes, and each one includes a [`FlushMeta`] that says which log entry the rows
+//! belong to:
+//!
+//! ```text
+//! \0                        the FlushMeta: entry 100, revision 412, the hash of all rows
+//! SERVICE \0 TABLE \0 KEY   a value, or where a large one is
+//! ```
+//!
+//! sled rewrites a whole page to change one row, so large values are in files of their own (`values`).
+//! [`Store`] is a trait so that the simulator can replace sled.
 
 mod compaction;
 mod demand;

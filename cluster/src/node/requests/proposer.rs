@@ -2,6 +2,15 @@
 //! one collects commands. It is sent when the previous entry is done, or earlier if it is large, or if
 //! the other servers are far away.
 //!
+//! Each entry costs every server a sync and a message, whatever its size. So the load decides how many
+//! commands share one, and a single client waits for nobody:
+//!
+//! ```text
+//! A arrives         entry 1 = [A] is sent at once
+//! B, C, D arrive    they wait
+//! entry 1 applied   A gets its reply, and entry 2 = [B, C, D] is sent
+//! ```
+//!
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
 //! commands.
 //!

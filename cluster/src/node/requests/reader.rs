@@ -1,5 +1,10 @@
 //! Reads: waits until this server's state is recent enough for a query.
 //!
+//! A server cannot just read its own rows: it may lag, or be a primary that was replaced without noticing.
+//! For example, a follower has applied entry 40 when a read arrives. The primary confirms that it has
+//! committed entry 42, so the read waits for 42. It then sees every write that was acknowledged before it
+//! began.
+//!
 //! ReadIndex (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, §6.4): the primary notes its
 //! commit index and confirms with a round of heartbeats that it still leads. The reader then waits
 //! until that index is applied. One round serves all reads that were waiting when it began.

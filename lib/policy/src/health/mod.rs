@@ -3,6 +3,11 @@
 //! Each server samples itself, and [`Tracker`] makes its [`HealthReport`]. The servers exchange these. [`decide`] then
 //! says what one server does: hand over, delay its campaigns, be unready, or refuse growth. [`Clocks`] says
 //! how a primary corrects the logged time.
+//!
+//! Raft replaces only a silent primary. One with a hung disk still sends heartbeats, so it must step down by
+//! itself. But that helps only if another server would do better, so the decision needs the reports of all.
+//! For example, the primary's sync has taken 2 s. If the followers still commit without its disk, it hands
+//! over to one of them. If their syncs hang too, as on a shared disk, it stays.
 
 mod cause;
 mod clocks;

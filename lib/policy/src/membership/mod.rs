@@ -17,6 +17,10 @@
 //!
 //! [`plan`] tries the rules in a fixed order, and takes the first change that is allowed. A rule
 //! that wants a change which is not allowed yet adds a line to [`Plan::waits`].
+//!
+//! For example, S1, S2 and S3 vote, S4 is a learner that has caught up, and S3 dies. At first, each plan only
+//! waits. Once S3 has been dead for the stabilisation time, the plan gives its vote to S4. The function keeps
+//! nothing between two calls, so a test is a list of observations and the expected plans (`testdata/`).
 
 #[cfg(test)]
 mod histories;
