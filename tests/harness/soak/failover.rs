@@ -92,20 +92,21 @@ async fn pause_by(cluster: &Cluster, fault: Fault) -> Duration {
     pause
 }
 
-/// Kills the primary while many clients each add twice a second, and returns the p99.9 of their latency. The load
-/// comes from `quorate bench`, because this program is not optimised, and would be slow with their TLS handshakes.
+/// Kills the primary while many clients each add ten times a second, and returns the p99.9 of their latency. The
+/// load comes from `quorate bench`, because this program is not optimised, and is slow with many TLS handshakes.
 async fn wait_of_many_clients(cluster: &Cluster) -> Duration {
     let clients = if story::quick() { 20 } else { 900 };
     cluster.settled().await;
     let pid = cluster.server(&cluster.primary().await).server_pid().expect("the primary runs");
-    let bench = format!("bench --clients {clients} --rate {} --warmup 3 --secs 8 --json", 2 * clients);
+    let bench = format!("bench --clients {clients} --rate {} --warmup 3 --secs 8 --json", 10 * clients);
     let crash = async {
         sleep(Duration::from_secs(7)).await;
         assert!(kill(Signal::KILL, pid));
     };
     let (run, ()) = tokio::join!(cluster.cli(&bench), crash);
     let result: Value = run.expect(0).parse();
-    assert_eq!(result["errors"], 0, "{result}");
+    // The benchmark does not repeat the request that finds its connection closed.
+    assert!(result["errors"].as_u64() >= Some(clients), "the crash was not measured: {result}");
     cluster.wait_all_ready().await;
     Duration::from_micros(result["p999_us"].as_u64().expect("a latency"))
 }
