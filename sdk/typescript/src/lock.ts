@@ -58,7 +58,7 @@ export class HeldLock<Client> {
         return this.#lost.signal;
     }
 
-    /** The lasting error that has ended the hold, if one has. */
+    /** The permanent error that has ended the hold, if one has. */
     get error(): QuorateError | undefined {
         const cause = (this.signal.reason as Error | undefined)?.cause;
         return cause instanceof QuorateError && cause.isLasting ? cause : undefined;

@@ -22,7 +22,7 @@ V = TypeVar("V")
 
 # How long a wait for tokens retries one command, which its session applies only once.
 _TAKE_MAX = 60
-# How often a long wait asks again, so that it notices a reset or a lasting error.
+# How often a long wait asks again, so that it notices a reset or a permanent error.
 _SLEEP_MAX = 5
 
 

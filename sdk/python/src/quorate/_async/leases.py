@@ -94,7 +94,7 @@ class AsyncLease:
 
     @property
     def error(self) -> Error | None:
-        """The lasting error that has ended the renewals, such as `wrong_cluster`; otherwise None."""
+        """The permanent error that has ended the renewals, such as `wrong_cluster`; otherwise None."""
         return self._granted().keeper.error
 
     async def wait_ended(self, timeout: Duration | None = None) -> bool:

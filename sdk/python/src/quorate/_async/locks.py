@@ -185,7 +185,7 @@ class AsyncLock(Generic[C]):
 
     @property
     def error(self) -> Error | None:
-        """The lasting error through which the lock was lost, such as `wrong_cluster`; otherwise None."""
+        """The permanent error through which the lock was lost, such as `wrong_cluster`; otherwise None."""
         return self._granted().hold.error
 
     async def wait_lost(self, timeout: Duration | None = None) -> bool:

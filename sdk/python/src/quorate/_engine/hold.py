@@ -70,7 +70,7 @@ class Hold:
         self._is_ending = False
         self._was_queued = False
         self._patience = Patience(engine.runtime, "lock", claim.name)
-        # The lasting error that has ended the hold.
+        # The permanent error that has ended the hold.
         self.error: Error | None = None
         # Why the lock was lost, if it was.
         self.loss: str | None = None

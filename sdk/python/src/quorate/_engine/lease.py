@@ -29,7 +29,7 @@ class Keeper:
         self._timer = Timer(-math.inf, 0)
         self._ended = Flag(engine.runtime)
         self._renewals: Renewals | None = None
-        # The lasting error that has ended the renewals.
+        # The permanent error that has ended the renewals.
         self.error: Error | None = None
         self._is_lost = False
 

@@ -61,7 +61,7 @@ class Worker:
     def run(self) -> None:
         """Works until `stop` or the client's end, also through an outage. An interruption returns the jobs.
 
-        Raises a lasting error, and the refusal `fenced` if the worker's client has lost a fence.
+        Raises a permanent error, and the refusal `fenced` if the worker's client has lost a fence.
         """
         if self._running:
             raise RuntimeError("this worker is already running; to run more jobs at once, set its concurrency")

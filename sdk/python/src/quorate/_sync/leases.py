@@ -95,7 +95,7 @@ class Lease:
 
     @property
     def error(self) -> Error | None:
-        """The lasting error that has ended the renewals, such as `wrong_cluster`; otherwise None."""
+        """The permanent error that has ended the renewals, such as `wrong_cluster`; otherwise None."""
         return self._granted().keeper.error
 
     def wait_ended(self, timeout: Duration | None = None) -> bool:

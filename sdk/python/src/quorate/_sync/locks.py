@@ -186,7 +186,7 @@ class Lock(Generic[C]):
 
     @property
     def error(self) -> Error | None:
-        """The lasting error through which the lock was lost, such as `wrong_cluster`; otherwise None."""
+        """The permanent error through which the lock was lost, such as `wrong_cluster`; otherwise None."""
         return self._granted().hold.error
 
     def wait_lost(self, timeout: Duration | None = None) -> bool:
