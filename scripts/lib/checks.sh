@@ -74,6 +74,7 @@ finish_check() {
     else
         fail "${names[$1]} ($2)"
         cat "$scratch/$1"
+        { printf '\nThe end of %s:\n' "${names[$1]}" && tail -n 30 "$scratch/$1"; } >>"$scratch/failed"
         marked "$1" | xargs -r bash -c 'kill -KILL "$@"' kill 2>/dev/null || true
     fi
 }
@@ -116,6 +117,8 @@ report() {
         printf '\n%7s %7s %7s  %s\n' real user system "the 30 slowest, in seconds"
         sort -rn "$scratch/times" | tee "${CARGO_TARGET_DIR:-target}/test-times" | sed -n 1,30p
     fi
+    # A long log is often read only at its end.
+    [[ ! -f $scratch/failed ]] || cat "$scratch/failed"
     rm -rf "$scratch"
     printf '\nFinished after %d s.\n' "$SECONDS"
     [[ -z $left_out ]] || echo "$left_out"

@@ -25,6 +25,12 @@ export interface Brief {
     limitMs: number;
 }
 
+/** A brief as the thread receives it, which may be seconds later while the thread starts. */
+export interface DatedBrief extends Brief {
+    /** On the monotonic clock that all threads of the process share. */
+    sentNs: bigint;
+}
+
 /** The lease lasts at least `forMs` from when the brief with this number was sent. */
 export interface Cover {
     number: number;

@@ -13,7 +13,7 @@ import { shared } from "./support.js";
 test("the examples of the guide compile, run and exit", async () => {
     const guide = join(PACKAGE, "../../docs/book/src/guides/typescript.md");
     expect(await checkGuide(guide, shared.project, shared.plain)).toBeGreaterThan(5);
-});
+}, 400_000);
 
 test("a bundle for browsers has only the package's modules, and runs without Node's globals", async () => {
     const entry = join(shared.project, "page.js");

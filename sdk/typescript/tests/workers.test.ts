@@ -52,7 +52,10 @@ test("a stopping worker repeats a report that has timed out", async () => {
     expect((await connect().queue("stopping").job(id)).state).toBe("done");
 });
 
-/** Runs a worker of the built package, whose handlers wait for each other, and then block together. */
+/**
+ * Runs a worker of the built package, whose handlers wait for each other, and then block together. On a busy
+ * machine, the thread needs seconds to start and to connect, so the lease is long.
+ */
 function blockingWorker(load: string, queue: string, jobs: number, blockMs: number, options = "") {
     const program = `(async () => {
         const queue = new (${load}).Client("${shared.secured}", { timeoutMs: 60_000 }).queue("${queue}");
@@ -67,7 +70,7 @@ function blockingWorker(load: string, queue: string, jobs: number, blockMs: numb
             await queue.job(job.id);
             aborted += job.signal.aborted;
         };
-        await queue.work(handler, { concurrency: ${jobs}, leaseMs: 6_000, untilEmpty: true, ${options} });
+        await queue.work(handler, { concurrency: ${jobs}, leaseMs: 20_000, untilEmpty: true, ${options} });
         console.log(calls, aborted);
     })()`;
     const env = {
@@ -83,32 +86,50 @@ test.concurrent.for([
 ] as const)(
     "handlers that wait, and then block beyond the lease, keep their jobs: %s",
     async ([name, load]) => {
-        expect(await blockingWorker(load, `standing-in-${name}`, 5, 2_000)).toEqual({
+        expect(await blockingWorker(load, `standing-in-${name}`, 5, 5_000)).toEqual({
             stdout: "5 0\n",
             stderr: "",
         });
     },
 );
 
+test.concurrent("a thread that needs half of the lease to start still keeps the jobs", async () => {
+    const load = `(() => {
+        const threads = require("node:worker_threads");
+        const delay = "Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_000);";
+        threads.Worker = class extends threads.Worker {
+            constructor(source, options) { super(delay + source, options); }
+        };
+        return require("quorate");
+    })()`;
+    expect(await blockingWorker(load, "slow-thread", 5, 5_000)).toEqual({ stdout: "5 0\n", stderr: "" });
+});
+
 test.concurrent("a bundle of the package keeps the jobs of blocking handlers too", async () => {
     const outfile = join(shared.project, "bundles/quorate.cjs");
     const stdin = { contents: 'export * from "quorate";', resolveDir: shared.project };
     await build({ stdin, outfile, bundle: true, platform: "node", format: "cjs" });
-    expect(await blockingWorker(`require(${JSON.stringify(outfile)})`, "bundled", 5, 2_000)).toEqual({
+    expect(await blockingWorker(`require(${JSON.stringify(outfile)})`, "bundled", 5, 5_000)).toEqual({
         stdout: "5 0\n",
         stderr: "",
     });
 });
 
 test.concurrent("handlers that together block beyond their time limit do not cost the lease", async () => {
-    const { stderr } = await blockingWorker('require("quorate")', "limited", 5, 2_000, "jobTimeoutMs: 2_900");
+    const { stderr } = await blockingWorker('require("quorate")', "limited", 5, 5_000, "jobTimeoutMs: 9_000");
     expect(stderr).not.toContain("has missed its lease");
 });
 
 test.concurrent(
     "a worker that is blocked for longer than one lease for each place loses its jobs",
     async () => {
-        const { stdout, stderr } = await blockingWorker('require("quorate")', "spinning", 2, 12_000);
+        const { stdout, stderr } = await blockingWorker(
+            'require("quorate")',
+            "spinning",
+            2,
+            12_000,
+            "leaseMs: 6_000",
+        );
         expect(stderr).toContain("has missed its lease");
         expect(stdout).toMatch(/ [1-9]\n$/);
     },

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { type MessagePort, parentPort } from "node:worker_threads";
 import type { Standing } from "../link.js";
-import type { Brief, Cover, Heartbeat } from "../briefs.js";
+import type { Brief, Cover, DatedBrief, Heartbeat } from "../briefs.js";
 import { Client, QuorateError, RefusedError } from "./index.js";
 
 /** The pause after a failed renewal. */
@@ -12,7 +12,7 @@ const PAUSE_MS = 200;
 parentPort?.on("message", (port: MessagePort) => {
     let current = new AbortController();
     port.on("close", () => current.abort());
-    port.on("message", (brief: Brief) => {
+    port.on("message", (brief: DatedBrief) => {
         current.abort();
         current = new AbortController();
         void standIn(brief, port, current.signal);
@@ -20,20 +20,20 @@ parentPort?.on("message", (port: MessagePort) => {
 });
 
 /** Runs until the next brief aborts `signal`, the brief's limit has passed, or the cluster refuses it. */
-async function standIn(brief: Brief, port: MessagePort, signal: AbortSignal): Promise<void> {
-    const received = performance.now();
+async function standIn(brief: DatedBrief, port: MessagePort, signal: AbortSignal): Promise<void> {
+    const ageMs = () => Number(process.hrtime.bigint() - brief.sentNs) / 1e6;
     const { number, leaseMs, limitMs, heartbeat } = brief;
     let client: Client | undefined;
     try {
         for (let dueMs = leaseMs / 2; dueMs <= limitMs;) {
-            await sleep(Math.max(received + dueMs - performance.now(), 0), undefined, { signal });
+            await sleep(Math.max(dueMs - ageMs(), 0), undefined, { signal });
             client ??= connect(brief);
-            const sentMs = performance.now() - received;
+            const sentMs = ageMs();
             // After a whole lease, the keys that have not begun move to other workers.
             const takes_jobs = heartbeat.takes_jobs && dueMs < leaseMs;
             const standing = await renew(client, { ...heartbeat, takes_jobs }, signal);
             if (standing) port.postMessage({ number, forMs: sentMs + standing.left_ms } satisfies Cover);
-            dueMs = standing ? sentMs + leaseMs / 2 : performance.now() - received + PAUSE_MS;
+            dueMs = standing ? sentMs + leaseMs / 2 : ageMs() + PAUSE_MS;
         }
     } catch (error) {
         // The worker meets a refusal too, and reports it.

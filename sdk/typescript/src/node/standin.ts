@@ -2,7 +2,7 @@
 
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { platform } from "../platform.js";
-import type { Brief, Cover, StandInChannel } from "../briefs.js";
+import type { Brief, Cover, DatedBrief, StandInChannel } from "../briefs.js";
 import { SOURCE } from "./standin-source.js";
 
 /** `null` means that the thread cannot run. */
@@ -14,7 +14,8 @@ export function openStandIn(): StandInChannel | undefined {
     const { port1: port, port2: remote } = new MessageChannel();
     thread.postMessage(remote, [remote]);
     return {
-        send: (brief: Brief) => port.postMessage(brief),
+        send: (brief: Brief) =>
+            port.postMessage({ ...brief, sentNs: process.hrtime.bigint() } satisfies DatedBrief),
         receive: () => receive(port),
         close: () => port.close(),
     };
