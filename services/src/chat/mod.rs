@@ -17,6 +17,9 @@ mod refusals;
 mod stored;
 mod types;
 
+#[cfg(test)]
+pub(crate) mod tests;
+
 use quorate_service::{Context, Names, QueryContext, Refusal, Service, Tables, View};
 
 use self::query::{MAX_HISTORY, MAX_PAGE};
@@ -32,8 +35,8 @@ pub const MAX_TEXT_BYTES: usize = 4_096;
 pub const MAX_NAME_BYTES: usize = 32;
 /// Maximum number of devices of an account.
 pub const MAX_DEVICES: u32 = 16;
-/// Maximum number of accounts. It is low in tests, which reach it.
-pub const MAX_ACCOUNTS: u64 = if cfg!(test) { 20 } else { 100_000 };
+/// Maximum number of accounts.
+pub const MAX_ACCOUNTS: u64 = 100_000;
 /// Default number of messages to keep.
 pub const DEFAULT_RETENTION: u64 = 100_000;
 /// The device of a client that names none.

@@ -57,7 +57,7 @@ pub(super) fn history(
     let state = State::of(view);
     let first = state.oldest.max(account.since + 1);
     let end = before.unwrap_or(u64::MAX).min(state.newest + 1);
-    let (mut messages, mut bytes, mut seen, mut looked) = (Vec::new(), 0, 0, end);
+    let (mut messages, mut bytes, mut seen, mut scanned) = (Vec::new(), 0, 0, end);
     MESSAGES.each_before(view, end.saturating_sub(1), |position, stored| {
         let number = position + 1;
         let is_full = messages.len() == limit || bytes >= MAX_PAGE_BYTES;
@@ -65,7 +65,7 @@ pub(super) fn history(
         if number < first || is_full || has_seen_enough {
             return ControlFlow::Break(());
         }
-        looked = number;
+        scanned = number;
         seen += stored.text.len();
         let message = Message::new(number, stored);
         let wanted = with.is_none_or(|with| message.from == with || message.to.as_deref() == Some(with));
@@ -82,21 +82,21 @@ pub(super) fn history(
         None => marked(message, &all),
     };
     let messages = messages.into_iter().map(marked).collect();
-    Ok(Answer::History { messages, before: (looked > first).then_some(looked) })
+    Ok(Answer::History { messages, before: (scanned > first).then_some(scanned) })
 }
 
 /// Returns the marks of each account, or only those of account `only`. An account's marks are the
 /// highest of its devices.
 pub(super) fn marks(view: &View<'_>, only: Option<String>) -> Vec<(String, Device)> {
     let mut marks: Vec<(String, Device)> = Vec::new();
-    let mut looked = 0;
+    let mut scanned = 0;
     let from = only.clone().map(|name| (name, String::new()));
     let from = from.as_ref().map_or(Bound::Unbounded, Bound::Included);
     view.range(&DEVICES, (from, Bound::Unbounded), |(name, _), device| {
         if only.as_ref().is_some_and(|only| *only != name) {
             return ControlFlow::Break(());
         }
-        looked += 1;
+        scanned += 1;
         match marks.last_mut().filter(|(last, _)| *last == name) {
             Some((_, furthest)) => {
                 furthest.delivered = furthest.delivered.max(device.delivered);
@@ -104,7 +104,7 @@ pub(super) fn marks(view: &View<'_>, only: Option<String>) -> Vec<(String, Devic
             }
             None => marks.push((name, device)),
         }
-        if looked < MAX_MARKS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if scanned < MAX_MARKS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     marks
 }

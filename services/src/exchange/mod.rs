@@ -26,9 +26,8 @@ pub const OPENING: [&str; 4] = ["GameStart", "BoarCo", "MenhirCo", "FishCo"];
 const OPENING_QUANTITY: u64 = 100;
 /// Price of each opening stock, in cents.
 const OPENING_PRICE: u64 = 10_000;
-/// Maximum number of stocks in one load, which is a single command. It is low in tests, which reach
-/// it.
-pub const MAX_LOAD: usize = if cfg!(test) { 6 } else { 256 };
+/// Maximum number of stocks in one load, which is a single command.
+pub const MAX_LOAD: usize = 256;
 /// Maximum number of orders in one answer.
 const MAX_ORDERS: u32 = 1_000;
 const DEFAULT_ORDERS: u32 = 100;

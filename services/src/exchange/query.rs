@@ -52,10 +52,10 @@ pub(super) fn orders(view: &View<'_>, wanted: &Wanted) -> Result<Answer, Refusal
         return Ok(Answer::Orders { orders: found, next: None });
     }
     let since = wanted.from_ms.map_or(wanted.since, |from| wanted.since.max(first_at(view, from)));
-    let (mut found, mut next, mut looked) = (Vec::new(), None, 0);
-    let mut look = |number: u64, entry: Option<Entry>| {
+    let (mut found, mut next, mut scanned) = (Vec::new(), None, 0);
+    let mut visit = |number: u64, entry: Option<Entry>| {
         let Some(entry) = entry else { return ControlFlow::Continue(()) };
-        if found.len() == limit || looked == MAX_SCAN {
+        if found.len() == limit || scanned == MAX_SCAN {
             next = Some(number);
             return ControlFlow::Break(());
         }
@@ -63,7 +63,7 @@ pub(super) fn orders(view: &View<'_>, wanted: &Wanted) -> Result<Answer, Refusal
         if wanted.until_ms.is_some_and(|until| entry.time_ms >= until) {
             return ControlFlow::Break(());
         }
-        looked += 1;
+        scanned += 1;
         if meets(&entry) {
             found.push(Order::new(number, entry));
         }
@@ -76,9 +76,9 @@ pub(super) fn orders(view: &View<'_>, wanted: &Wanted) -> Result<Answer, Refusal
     };
     match by {
         Some((index, name)) => {
-            index.each(view, name, since, |number| look(number, ORDERS.get(view, number)));
+            index.each(view, name, since, |number| visit(number, ORDERS.get(view, number)));
         }
-        None => ORDERS.each(view, since, |number, entry| look(number, Some(entry))),
+        None => ORDERS.each(view, since, |number, entry| visit(number, Some(entry))),
     }
     Ok(Answer::Orders { orders: found, next })
 }

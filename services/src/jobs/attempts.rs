@@ -14,7 +14,7 @@ use super::{
 /// From this cluster version on, each queue counts its failed attempts.
 const COUNTS_FAILURES: u32 = 5;
 /// A queue with more dead letters than this stores no further tracebacks.
-const TRACED_LETTERS: u64 = if cfg!(test) { 2 } else { 1_000 };
+const TRACED_LETTERS: u64 = 1_000;
 
 /// The errors of a job that runs at most once, if it would have to start again.
 const RETURNED: &str = "its worker has returned it unfinished, and it may start at most once";

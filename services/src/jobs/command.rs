@@ -186,14 +186,12 @@ pub const MAX_ERROR_BYTES: usize = 1_024;
 pub const MAX_PROGRESS_BYTES: usize = 128;
 /// Maximum number of members of a queue.
 pub const MAX_MEMBERS: u32 = 64;
-// The limits below are lower in tests, so that tests can reach them.
-
 /// Maximum number of queues.
-pub const MAX_QUEUES: u64 = if cfg!(test) { 8 } else { 10_000 };
+pub const MAX_QUEUES: u64 = 10_000;
 /// Maximum number of jobs in a queue that are neither done nor cancelled.
-pub const MAX_OPEN: u64 = if cfg!(test) { 200 } else { 1_000_000 };
+pub const MAX_OPEN: u64 = 1_000_000;
 /// Number of done or cancelled jobs that each queue keeps.
-pub const KEPT: u64 = if cfg!(test) { 150 } else { 100_000 };
+pub const KEPT: u64 = 100_000;
 
 /// A query of the service `jobs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

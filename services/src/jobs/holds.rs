@@ -28,7 +28,7 @@ const MAX_LISTED: usize = 2 * MAX_CONCURRENCY as usize;
 /// What reading a hold costs, as a number of bytes.
 const HOLD_BYTES: usize = 256;
 /// Each loss divides the limit of a suspect by this number.
-const SPLIT: u32 = if cfg!(test) { 2 } else { 4 };
+const SPLIT: u32 = 4;
 /// How long a suspect waits for a worker to get below its limit. It holds up newer jobs meanwhile.
 const DRAIN_MS: Millis = 60_000;
 

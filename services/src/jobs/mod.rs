@@ -46,7 +46,7 @@ mod ring;
 mod stored;
 pub(crate) mod submission;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod work;
 
 use std::ops::{Bound, ControlFlow};
@@ -78,11 +78,11 @@ const VERSION_6: u32 = 6;
 const VERSION_7: u32 = 7;
 /// Maximum number of jobs that one tick makes ready, and of leases that it checks. The next tick
 /// continues with the rest.
-const PER_TICK: usize = if cfg!(test) { 3 } else { 512 };
+const PER_TICK: usize = 512;
 /// A tick evicts no further worker once it has returned this many jobs to their queues.
-const RETURNED_PER_TICK: usize = if cfg!(test) { 3 } else { 2_048 };
+const RETURNED_PER_TICK: usize = 2_048;
 /// Maximum number of purged jobs that one tick deletes.
-const PURGED_PLACES: u64 = if cfg!(test) { 100 } else { 256 };
+const PURGED_PLACES: u64 = 256;
 /// A tick stops deleting purged jobs once their texts reach this size.
 const PURGED_BYTES: usize = 1 << 20;
 

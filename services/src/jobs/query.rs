@@ -123,13 +123,13 @@ pub(super) fn list(
     if let Some(name) = &queue {
         self::queue(view, name)?;
     }
-    let (mut jobs, mut next, mut looked, mut last) = (Vec::new(), None, 0, after);
-    let mut look = |id: u64, job: Option<Job>| {
-        if jobs.len() == limit as usize || looked == MAX_SCAN {
+    let (mut jobs, mut next, mut scanned, mut last) = (Vec::new(), None, 0, after);
+    let mut visit = |id: u64, job: Option<Job>| {
+        if jobs.len() == limit as usize || scanned == MAX_SCAN {
             next = Some(last);
             return ControlFlow::Break(());
         }
-        (looked, last) = (looked + 1, id);
+        (scanned, last) = (scanned + 1, id);
         let wanted = |job: &Job| {
             queue.as_ref().is_none_or(|queue| *queue == job.queue)
                 && state.is_none_or(|state| state == job.state)
@@ -142,10 +142,10 @@ pub(super) fn list(
             let bound = |id| (queue.clone(), id);
             let bounds = (&bound(after), &bound(u64::MAX));
             view.range(&DEAD, (Bound::Excluded(bounds.0), Bound::Included(bounds.1)), |(_, id), ()| {
-                look(id, view.get(&JOBS, &id))
+                visit(id, view.get(&JOBS, &id))
             });
         }
-        _ => view.range(&JOBS, (Bound::Excluded(&after), Bound::Unbounded), |id, job| look(id, Some(job))),
+        _ => view.range(&JOBS, (Bound::Excluded(&after), Bound::Unbounded), |id, job| visit(id, Some(job))),
     }
     Ok(Answer::List { jobs, next })
 }

@@ -37,7 +37,7 @@ const SLACK_MS: Millis = 100;
 /// nearest to the primary would win every token.
 const OUT_OF_TURN_MS: Millis = 20;
 /// Maximum number of jobs that one search delays, and that one step releases.
-const MAX_DELAYED: usize = if cfg!(test) { 3 } else { 64 };
+const MAX_DELAYED: usize = 64;
 
 impl Rate {
     /// Allows `rate` attempts in each period `per`, which is rounded up to milliseconds.

@@ -62,7 +62,7 @@ pub(crate) fn check(job: &Enqueue, context: &Context<'_>) -> Result<(), Refusal>
 }
 
 /// Returns the id and the first state of the job, whose delay begins at the time `from`. A refusal changes
-/// nothing. This does not look whether its unique key is taken.
+/// nothing. This does not check whether its unique key is taken.
 pub(crate) fn submit(
     tables: &mut Tables<'_>,
     context: &mut Context<'_>,

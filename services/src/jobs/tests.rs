@@ -4,11 +4,25 @@ use quorate_machine::Registry;
 use quorate_machine::SystemCommand;
 use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
 use quorate_machine::versions::{VERSION_3, VERSION_5, Versions};
-use quorate_service::codec;
+use quorate_service::{Context, Tables, codec};
 use quorate_testing::Replicas;
 use serde_json::{Value, json};
 
-use super::{Jobs, Reply};
+use super::{Global, Jobs, QueueEditor, Reply, STATE};
+
+/// Counts `more` queues that do not exist.
+pub(crate) fn count_queues(tables: &mut Tables<'_>, more: u64) {
+    let all = tables.get(&STATE, &()).unwrap_or_default();
+    tables.put(&STATE, &(), &Global { queues: all.queues + more, ..all });
+}
+
+/// Counts dead letters and ended jobs that the queue `default` does not have.
+pub(crate) fn count_jobs(tables: &mut Tables<'_>, context: &mut Context<'_>, dead: u64, kept: u64) {
+    let mut editor = QueueEditor::open(tables, context, "default");
+    editor.queue.counts.dead += dead;
+    editor.queue.kept += kept;
+    editor.close();
+}
 
 /// A cluster with one job, whose id is 1.
 struct Cluster {
@@ -104,13 +118,13 @@ fn a_claim_clears_the_progress_until_version_3_is_finalized() {
 #[test]
 fn finished_jobs_make_room_before_the_cluster_is_full() {
     let mut cluster = Cluster::at_version(VERSION_5);
-    cluster.system(&SystemCommand::Set { name: "max-state-size".to_owned(), value: "256KiB".to_owned() });
+    cluster.system(&SystemCommand::Set { name: "max-state-size".to_owned(), value: "2MiB".to_owned() });
     let is_kept =
         |cluster: &Cluster, id: u64| cluster.replicas.query("jobs", "status", &format!("id={id}")).is_ok();
-    for id in 2..100_u64 {
-        cluster.post("submit", json!({"payload": "x".repeat(8 << 10)}));
+    for id in 2..2_500_u64 {
+        cluster.post("submit", json!({"payload": "x".repeat(1 << 10)}));
         cluster.post("cancel", json!({"id": id}));
-        assert!(is_kept(&cluster, id.saturating_sub(20).max(2)), "too few of {id} jobs are kept");
+        assert!(is_kept(&cluster, id.saturating_sub(999).max(2)), "too few of {id} jobs are kept");
     }
     assert!(!is_kept(&cluster, 2));
 }

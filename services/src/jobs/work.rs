@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::{self, JobDetails, Standing, State};
 
 /// Maximum number of jobs that one worker holds.
-pub const MAX_CONCURRENCY: u32 = if cfg!(test) { 6 } else { 2_048 };
+pub const MAX_CONCURRENCY: u32 = 2_048;
 /// Maximum size of a stored traceback, in bytes. Longer ones are truncated.
 pub const MAX_TRACEBACK_BYTES: usize = 16 << 10;
 

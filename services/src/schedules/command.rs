@@ -6,7 +6,7 @@ use crate::jobs;
 use crate::queues::Enqueue;
 
 /// Maximum number of schedules.
-pub const MAX_SCHEDULES: u32 = if cfg!(test) { 3 } else { 1_000 };
+pub const MAX_SCHEDULES: u32 = 1_000;
 /// Minimum of `every_ms`.
 pub const MIN_EVERY_MS: u64 = 1_000;
 /// Maximum of `every_ms`: 10 years.

@@ -4,6 +4,7 @@ mod batches;
 mod chat_model;
 mod exchange_model;
 mod fence_lists;
+mod head_start;
 mod idempotency;
 mod job_fences;
 mod jobs_model;
@@ -26,6 +27,7 @@ mod restore;
 mod revisions;
 #[cfg(feature = "schemas")]
 mod schemas;
+mod step_limits;
 mod stored_bytes;
 
 use quorate_machine::delta::{Command, DeltaResult, SESSION_SERVICE, SYSTEM_SERVICE};
@@ -87,5 +89,5 @@ fn as_json(registry: &Registry, service: &str, result: &DeltaResult) -> Result<s
 test_each_path! { in "services/src/testdata" as scripts => run }
 
 fn run(path: &std::path::Path) {
-    Script::run(registry(), path);
+    Script::run(registry().with(head_start::HeadStart), path);
 }

@@ -36,7 +36,7 @@ enum Step {
         per_key: bool,
         is_on: bool,
     },
-    /// The worker exits, with or without a word, and another one starts.
+    /// The worker exits, with or without leaving, and another one starts.
     Replace {
         leaves: bool,
     },
@@ -277,9 +277,9 @@ fn jobs_that_kill_their_workers_are_the_only_dead_letters() {
 #[test]
 fn suspects_run_in_ever_smaller_groups_until_a_retry() {
     let mut world = World::new();
-    world.submit(6);
-    assert_eq!([(); 7].map(|()| world.work(&[6])), [6, 6, 6, 3, 3, 2, 1]);
-    world.post("jobs/retry", &json!({"id": 6})).unwrap();
+    world.submit(8);
+    assert_eq!([(); 9].map(|()| world.work(&[8])), [8, 8, 8, 2, 2, 2, 2, 1, 1]);
+    world.post("jobs/retry", &json!({"id": 8})).unwrap();
     world.submit(5);
     assert_eq!(world.work(&[]), 6);
 }
@@ -362,19 +362,6 @@ fn only_the_last_heartbeat_of_a_stopping_worker_saves_its_attempts() {
         assert_eq!(world.field_of_all("state"), json!(["ready"]));
         assert_eq!(world.field_of_all("attempts"), json!([attempts]));
     }
-}
-
-#[test]
-fn only_a_bounded_number_of_jobs_keep_tracebacks() {
-    let mut world = World::new();
-    for _ in 0..4 {
-        world.run(0, Step::Submit { key: None });
-    }
-    while world.open_jobs() > 0 {
-        world.take(0, 1, false);
-        world.end(0, 0, End::Fail);
-    }
-    assert_eq!(world.field_of_all("traceback"), json!(["y", "y", null, null]));
 }
 
 proptest! {
