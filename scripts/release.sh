@@ -76,7 +76,7 @@ package_program() {
     # bin/ and share/ have the layout of /usr/local.
     install -D "$1" "$dir/$name/bin/quorate"
     write_share "$binary" "$dir/$name/share"
-    cp -r --parents LICENSE-APACHE LICENSE-MIT README.md CHANGELOG.md deploy docs/book/src "$dir/$name"
+    cp -r --parents LICENSE-* README.md CHANGELOG.md deploy docs/book/src "$dir/$name"
     # The same files give the same archive, whatever the user, the umask and the time.
     tar --create --directory "$dir" --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
         --mtime="@$(git log -1 --format=%ct)" "$name" | gzip -9 --no-name >"$dir/$name.tar.gz"

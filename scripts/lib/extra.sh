@@ -40,6 +40,7 @@ queue_linters() {
     check units python3 scripts/promises.sh names
     check units mdbook mdbook build docs/book
     check units cargo-deny cargo deny --log-level warn check bans licenses sources
+    check units python3 scripts/licences.py --check
     check units patch scripts/soak/sown-bugs.sh --check
     check units systemd-250 verify_systemd_units
     check units actionlint actionlint

@@ -25,6 +25,7 @@ has() {
             docker-compose-2) [[ $(docker-compose config --help) == *--format* ]] ;;
             systemd-250) systemd-analyze --version | awk 'NR == 1 { old = $2 + 0 < 250 } END { exit old }' ;;
             overlayfs) grep -qw overlay /proc/filesystems ;;
+            advisory-db) ls -d "${CARGO_HOME:-$HOME/.cargo}"/advisory-dbs/*/crates ;;
             git-history) git cat-file -e bee31b4b ;;
             *) command -v "$need" ;;
         esac >/dev/null 2>&1 || { missing=$need && return 1; }

@@ -53,7 +53,7 @@ package_server() (
     install -D "$2" "$name.data/scripts/quorate"
     install -D -m 644 -t "$name.dist-info/licenses" "$1"/LICENSE-*
     printf '%s\n' 'Metadata-Version: 2.4' 'Name: quorate-server' "Version: $(python_version "$version")" "Summary: $summary" \
-        'License-Expression: MIT OR Apache-2.0' 'License-File: LICENSE-'{APACHE,MIT} >"$name.dist-info/METADATA"
+        'License-Expression: MIT OR Apache-2.0' 'License-File: LICENSE-'{APACHE,MIT,THIRD-PARTY} >"$name.dist-info/METADATA"
     printf '%s\n' 'Wheel-Version: 1.0' 'Generator: quorate' 'Root-Is-Purelib: false' \
         "Tag: py3-none-manylinux_${glibc/./_}_$machine" >"$name.dist-info/WHEEL"
     python3 -m venv "$work/venv"

@@ -5,6 +5,7 @@ source scripts/lib/packages.sh
 source scripts/lib/releases.sh
 
 queue_packages() {
+    check units 'cargo-deny advisory-db' cargo deny --log-level warn --offline check advisories
     scenario heavy 'root ip curl docker-compose-2' compose "${CARGO_TARGET_DIR:-target}/debug/quorate"
     scenario heavy 'root ip podman runc helm kubectl kube-apiserver etcd openssl' kubernetes
     scenario others 'npm-packages objdump' server-packages

@@ -50,7 +50,7 @@ check() {
     package --install /run/quorate_*-1_*.deb
     [[ $(dpkg-query --show --showformat '${Depends}' quorate) == *libc6* ]] || die "the package does not depend on libc6"
     for file in man/man1/quorate{,-server}.1.gz bash-completion/completions/quorate zsh/vendor-completions/_quorate \
-        fish/vendor_completions.d/quorate.fish doc/quorate/{copyright,LICENSE-APACHE,examples/quorate.toml,docs/book/src/operations/deploying.md}; do
+        fish/vendor_completions.d/quorate.fish doc/quorate/{copyright,LICENSE-{APACHE,THIRD-PARTY},examples/quorate.toml,docs/book/src/operations/deploying.md}; do
         [[ -s /usr/share/$file ]] || die "/usr/share/$file is missing"
     done
     units=(/usr/lib/systemd/system/quorate{,-node,-lfd,-gfd,-rm}.service)
