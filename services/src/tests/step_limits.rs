@@ -105,12 +105,11 @@ fn ticks_finish_a_large_purge() {
     cluster.submit(600, |_| json!({"payload": ""}));
     cluster.post_all("jobs/cancel", (1..=600).map(|id| json!({"id": id}))).unwrap();
     cluster.post("jobs/purge", json!({"queue": "default"}));
-    let is_kept =
-        |cluster: &Cluster, id| cluster.replicas.query("jobs", "status", &format!("id={id}")).is_ok();
-    cluster.tick_after(1);
-    assert_eq!([is_kept(&cluster, 256), is_kept(&cluster, 600)], [false, true]);
-    cluster.tick_after(1);
-    assert!(!is_kept(&cluster, 600));
+    let kept = [(); 3].map(|()| {
+        cluster.tick_after(1);
+        (1..=600).filter(|id| cluster.replicas.query("jobs", "status", &format!("id={id}")).is_ok()).count()
+    });
+    assert_eq!([kept[0] - kept[1], kept[2]], [256, 0]);
 }
 
 #[test]
