@@ -175,9 +175,10 @@ impl Archive {
             let is_there = self.read(part).await.is_ok_and(|found| found.entries == entries.entries);
             return if is_there { Ok(()) } else { Err(error) };
         }
-        match day.get(&part.name(), MAX_PART_BYTES).await? == Some(bytes) {
-            true => Ok(()),
-            false => Err(self.damaged(part, "it differs from what was written")),
+        if day.get(&part.name(), MAX_PART_BYTES).await? == Some(bytes) {
+            Ok(())
+        } else {
+            Err(self.damaged(part, "it differs from what was written"))
         }
     }
 

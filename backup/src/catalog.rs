@@ -76,7 +76,7 @@ impl Entry {
 
     /// The number of its run, if it is a scheduled backup of this cluster.
     pub fn run_of(&self, cluster_id: &str) -> Option<u64> {
-        self.name.run.filter(|_| cluster_id.starts_with(self.cluster()))
+        if cluster_id.starts_with(self.cluster()) { self.name.run } else { None }
     }
 
     /// Whether its name allows that it is newer than `other`, a backup of the same cluster.

@@ -123,9 +123,10 @@ impl Epochs {
     ) -> Result<Observation, BackupError> {
         let last = self.last(assumed).await?;
         // An answer to a challenge must not wait for a listing of all backups.
-        let contents = match last.governs(cluster_id) {
-            true => Contents::default(),
-            false => self.limited(self.location.contents(cluster_id, ancestors)).await?,
+        let contents = if last.governs(cluster_id) {
+            Contents::default()
+        } else {
+            self.limited(self.location.contents(cluster_id, ancestors)).await?
         };
         Ok(Observation { location: self.location.to_string(), last, contents })
     }

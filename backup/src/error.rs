@@ -154,8 +154,9 @@ pub enum LineageError {
 }
 
 fn remedy(location: &str) -> &'static str {
-    match location.to_ascii_lowercase().starts_with("s3://") {
-        true => "Check that the bucket exists, and the AWS_* variables of the process that uses it",
-        false => "Check the path, its permissions and the free space",
+    if location.to_ascii_lowercase().starts_with("s3://") {
+        "Check that the bucket exists, and the AWS_* variables of the process that uses it"
+    } else {
+        "Check the path, its permissions and the free space"
     }
 }

@@ -107,7 +107,10 @@ pub(crate) fn encode(object: &impl Serialize) -> serde_json::Result<String> {
 /// Returns `None` if any byte is damaged. Ignores fields that later builds have added.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (first, rest) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
-    serde_json::from_slice(bytes).ok().filter(|_| first == first_line(rest))
+    if first != first_line(rest) {
+        return None;
+    }
+    serde_json::from_slice(bytes).ok()
 }
 
 fn first_line(rest: &str) -> String {

@@ -168,9 +168,11 @@ impl Location {
             } else if let Some(id) = cluster_after(archive::PREFIX) {
                 let line = listing.line_mut(id);
                 let archive = Archive::new(self, line.cluster_id());
-                line.parts = match line.backups.last().filter(|_| depth == Depth::Recent) {
-                    Some(newest) => archive.list_back_to(newest.manifest().revision).await?,
-                    None => archive.list().await?,
+                line.parts = match line.backups.last() {
+                    Some(newest) if depth == Depth::Recent => {
+                        archive.list_back_to(newest.manifest().revision).await?
+                    }
+                    _ => archive.list().await?,
                 };
                 line.conflict = archive.find_conflict(&line.parts).await?;
             }

@@ -290,13 +290,14 @@ impl Location {
 }
 
 fn parse(text: &str) -> Option<Url> {
-    match text.starts_with('/') {
-        _ if text.len() > MAX_BYTES || text.contains(char::is_control) => None,
-        // Parsing resolves `..`.
-        true => Url::from_file_path(text).ok().and_then(|url| url.as_str().parse().ok()),
-        // The parser would read `file:backups` as `/backups`.
-        false => {
-            Url::parse(text).ok().filter(|_| text.split_once(':').is_some_and(|it| it.1.starts_with('/')))
-        }
+    if text.len() > MAX_BYTES || text.contains(char::is_control) {
+        return None;
     }
+    if text.starts_with('/') {
+        // Parsing resolves `..`.
+        return Url::from_file_path(text).ok()?.as_str().parse().ok();
+    }
+    // The parser would read `file:backups` as `/backups`.
+    let (_scheme, path) = text.split_once(':')?;
+    if path.starts_with('/') { Url::parse(text).ok() } else { None }
 }

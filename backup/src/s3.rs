@@ -187,10 +187,9 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
 
 /// Joins an error and all its causes to one line. Only the last one may say `Connection refused`.
 fn describe(error: &object_store::Error, credentials: &Credentials) -> String {
-    let chain = causes(error).map(ToString::to_string).reduce(|text, cause| match text.contains(&cause) {
-        true => text,
-        false => format!("{text}: {cause}"),
-    });
+    let chain = causes(error)
+        .map(ToString::to_string)
+        .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") });
     let text = credentials.redact(chain.unwrap_or_default());
     text.chars().map(|c| if quorate_text::is_hidden(c) { ' ' } else { c }).take(MAX_MESSAGE_CHARS).collect()
 }

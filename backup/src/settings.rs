@@ -125,10 +125,8 @@ pub(crate) fn is_label(text: &str) -> bool {
 
 /// Returns the value for the library, or what is wrong with it. The error never quotes a secret.
 fn checked(key: Key, value: &str) -> Result<String, String> {
-    let only_if = |is_valid: bool, problem: &str| match is_valid {
-        true => Ok(value.to_owned()),
-        false => Err(problem.to_owned()),
-    };
+    let only_if =
+        |is_valid: bool, problem: &str| if is_valid { Ok(value.to_owned()) } else { Err(problem.to_owned()) };
     match key {
         _ if value.len() > MAX_VALUE_BYTES => Err(format!("is longer than {MAX_VALUE_BYTES} bytes")),
         Key::Client(Client::ProxyCaCertificate) => Ok(quorate_text::tidy(value)),

@@ -20,7 +20,7 @@ use super::ticket::Ticket;
 /// How long the client waits for duplicate replies.
 const STRAGGLERS: Duration = Duration::from_secs(1);
 /// The interval at which a command that waits for replies looks for new members.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(250);
 
 /// How many servers must reply before the caller gets the reply.
 ///
@@ -113,7 +113,7 @@ pub(super) async fn call(
                 });
             }
         }
-        let Ok(ended) = timeout(LOOK_AGAIN, attempts.join_next()).await else {
+        let Ok(ended) = timeout(POLL, attempts.join_next()).await else {
             inner.transport.moved.notify_one();
             continue;
         };

@@ -310,7 +310,7 @@ impl Jobs {
     ///
     /// # Errors
     /// As [`Jobs::result`]. Also fails if no server answers the first read in time, and after a
-    /// [lasting error](crate::Error::is_lasting).
+    /// [permanent error](crate::Error::is_lasting).
     pub async fn wait(&self, id: u64) -> Result<Reply<JobResult>> {
         let mut now = self.status(id).await?;
         while !now.has_ended() {

@@ -11,7 +11,7 @@ use super::{Client, Error, Reply, Result};
 
 /// How long a wait retries one command, which its session applies only once.
 const LONGEST_TAKE: Duration = Duration::from_secs(60);
-/// How often a long wait asks again, so that it notices a reset or a lasting error.
+/// How often a long wait asks again, so that it notices a reset or a permanent error.
 const LONGEST_SLEEP: Duration = Duration::from_secs(5);
 
 impl Client {

@@ -29,9 +29,9 @@ const REFRESH: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 /// The time limit for fetching the membership. The server itself waits half a second for members
 /// that are down.
-const LOOK_LIMIT: Duration = Duration::from_secs(2);
+const REFRESH_LIMIT: Duration = Duration::from_secs(2);
 /// How long the first request waits until the client has fetched the membership.
-const FIRST_LOOK: Duration = Duration::from_millis(300);
+const FIRST_REFRESH: Duration = Duration::from_millis(300);
 
 /// The members that have a valid address.
 fn members(status: &ClusterStatus) -> Vec<Member> {
@@ -61,10 +61,10 @@ impl Transport {
     /// that the client does not depend on a single server.
     pub(super) async fn know_members(&self, deadline: Instant) {
         self.follow_members();
-        let mut looked = self.looked.subscribe();
-        let deadline = deadline.min(Instant::now() + FIRST_LOOK);
+        let mut refreshed = self.refreshed.subscribe();
+        let deadline = deadline.min(Instant::now() + FIRST_REFRESH);
         // If this takes too long, the request uses the servers that are known so far.
-        let _ = timeout_at(deadline, looked.wait_for(|looked| *looked)).await;
+        let _ = timeout_at(deadline, refreshed.wait_for(|refreshed| *refreshed)).await;
     }
 
     /// Returns the address of the member with this name.
@@ -99,15 +99,15 @@ impl Transport {
     }
 
     /// Fetches the membership, prefers the primary, and tries addresses that have not answered yet.
-    async fn look(&self) {
-        let Ok(primary) = self.fetch_members(Instant::now() + LOOK_LIMIT).await else { return };
+    async fn refresh(&self) {
+        let Ok(primary) = self.fetch_members(Instant::now() + REFRESH_LIMIT).await else { return };
         let mut urls = self.servers.unanswered();
         urls.extend(primary.clone().filter(|url| !urls.contains(url) && !self.servers.prefers(url)));
         join_all(urls.iter().map(|url| self.try_server(url, Some(url) == primary.as_ref()))).await;
     }
 
     async fn try_server(&self, url: &Url, is_primary: bool) {
-        // A longer limit would delay the next look.
+        // A longer limit would delay the next refresh.
         if self.servers.begin_probe(url).is_some() && self.probe(url, PROBE_LIMIT).await && is_primary {
             // Commands to the primary need no forwarding.
             self.servers.prefer(url);
@@ -118,11 +118,11 @@ impl Transport {
 async fn follow(transport: Weak<Transport>) {
     loop {
         let Some(now) = transport.upgrade() else { return };
-        let look = async {
-            now.look().await;
-            now.looked.send_replace(true);
+        let refresh = async {
+            now.refresh().await;
+            now.refreshed.send_replace(true);
         };
-        tokio::join!(look, now.consult_all());
+        tokio::join!(refresh, now.consult_all());
         let moved = now.moved.clone();
         drop(now);
         let refresh = REFRESH.mul_f64(rand::random_range(0.75..1.25));

@@ -19,7 +19,7 @@ use super::servers::{self, Route, Servers};
 const BACKOFF_FIRST: Duration = Duration::from_millis(15);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// The time limit for an attempt to wait, after a number of time-outs. It grows late, because a load
+/// The time limit for an attempt to wait, after a number of timeouts. It grows late, because a load
 /// balancer may choose a hung server again.
 pub(super) fn limit_of_wait(first: Duration, timeouts: u32) -> Duration {
     first.saturating_mul(1 << timeouts.saturating_sub(2).min(2))

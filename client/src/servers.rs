@@ -51,7 +51,7 @@ pub(crate) struct Directory {
 /// 4. servers of another cluster.
 ///
 /// Once an address is *proven*, because the cluster has answered there, routes leave out the addresses
-/// that could cost a time-out: silent ones, and learned ones that are not proven. Those get probes.
+/// that could cost a timeout: silent ones, and learned ones that are not proven. Those get probes.
 #[derive(Debug)]
 pub(crate) struct Servers {
     known: Mutex<Known>,

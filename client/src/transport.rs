@@ -20,9 +20,9 @@
 mod attempt;
 mod combine;
 mod http2;
-mod lookout;
 mod names;
 mod overlap;
+mod replacement;
 mod simulated;
 
 use std::sync::{Arc, Weak};
@@ -45,8 +45,8 @@ pub(crate) use self::attempt::Attempt;
 use self::attempt::{has_type, read_answer, read_body, read_slowly, unconfirmed};
 use self::combine::{Combiner, Turn};
 use self::http2::Http2;
-use self::lookout::Lookout;
 use self::overlap::OpenAttempts;
+use self::replacement::ReplacementCheck;
 pub use self::simulated::Execute;
 use self::simulated::Simulated;
 use super::access::{self, Access};
@@ -98,13 +98,13 @@ pub(crate) struct Transport {
     /// The task that follows the membership.
     pub(super) follower: Mutex<Option<Background>>,
     /// Whether that task has fetched the membership once.
-    pub(super) looked: watch::Sender<bool>,
+    pub(super) refreshed: watch::Sender<bool>,
     probes: Mutex<JoinSet<()>>,
     /// The last server that was found to hang. Long polls leave it.
     hung: watch::Sender<Option<Url>>,
     /// When the next long poll may try again.
     next_poll: tokio::sync::Mutex<Option<Instant>>,
-    lookout: Lookout,
+    replacement: ReplacementCheck,
 }
 
 impl Transport {
@@ -137,11 +137,11 @@ impl Transport {
             access,
             me: me.clone(),
             follower: Mutex::default(),
-            looked: watch::Sender::default(),
+            refreshed: watch::Sender::default(),
             probes: Mutex::default(),
             hung: watch::Sender::default(),
             next_poll: tokio::sync::Mutex::default(),
-            lookout: Lookout::default(),
+            replacement: ReplacementCheck::default(),
         }))
     }
 
@@ -159,7 +159,7 @@ impl Transport {
         self.disconnect_all();
     }
 
-    /// Drops the idle connections to an address after a time-out. Through a load balancer, they may lead
+    /// Drops the idle connections to an address after a timeout. Through a load balancer, they may lead
     /// to the same hung server.
     pub(super) fn timed_out(&self, server: &Url) -> Attempt {
         self.http.renew(server, self.attempt_timeout);
@@ -252,7 +252,7 @@ impl Transport {
             let attempt = tokio::select! {
                 biased;
                 attempt = self.attempt_in_turn(request, &server, &retries, asked, &mut connection, &mut open) => attempt,
-                left = self.until_replaced(&retries.route, asked), if lookout::may_leave(request, &retries.route) => {
+                left = self.until_replaced(&retries.route, asked), if replacement::may_leave(request, &retries.route) => {
                     Some(left)
                 }
             };

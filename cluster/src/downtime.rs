@@ -23,7 +23,7 @@ use crate::uptime::Times;
 /// The origin is this much too high, because right clocks differ a little, and their reports take time.
 const MARGIN: i64 = 250;
 /// The origin falls only after this time. The estimates of the clocks are too low just after a suspend.
-const LASTING: Duration = Duration::from_secs(10);
+const MIN_DURATION: Duration = Duration::from_secs(10);
 
 /// The downtime of the latest term that this server has led.
 #[derive(Default)]
@@ -103,7 +103,8 @@ impl DowntimeClock {
         let excess = anchor.clock.origin.map_or(i64::MIN, |origin| origin.saturating_sub(wanted));
         let is_too_high = excess > MIN_LEAD.cast_signed();
         anchor.too_high_since = is_too_high.then(|| anchor.too_high_since.unwrap_or_else(Instant::now));
-        if excess < -MARGIN / 2 || anchor.too_high_since.is_some_and(|since| since.elapsed() >= LASTING) {
+        if excess < -MARGIN / 2 || anchor.too_high_since.is_some_and(|since| since.elapsed() >= MIN_DURATION)
+        {
             anchor.clock.origin = Some(wanted);
         }
     }

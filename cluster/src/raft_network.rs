@@ -186,10 +186,7 @@ impl Link {
 
     /// Reports a member that lost acknowledged entries as unreachable to openraft.
     fn check_target(&self) -> Result<(), Rpc> {
-        match self.network.acknowledged.is_reverted(self.target) {
-            true => Err(self.reverted()),
-            false => Ok(()),
-        }
+        if self.network.acknowledged.is_reverted(self.target) { Err(self.reverted()) } else { Ok(()) }
     }
 
     fn reverted(&self) -> Rpc {
@@ -200,7 +197,7 @@ impl Link {
     /// Checks the vote in a reply to a request with the vote `sent`. openraft adopts higher votes.
     fn check_vote(&self, sent: &Vote, got: &Vote) -> Result<(), Rpc> {
         let checked = terms::check(sent.leader_id.term, got.leader_id.term, self.target);
-        checked.map_err(|cause| Unreachable::from_string(cause).into())
+        checked.map_err(|cause| Unreachable::from_string(cause.to_string()).into())
     }
 
     /// Checks the answer to an append before openraft gets it.

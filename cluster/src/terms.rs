@@ -16,12 +16,18 @@ const MAX_LEAP: u64 = 1 << 40;
 /// Refused terms are logged once in this period.
 const LOG_PERIOD: Duration = Duration::from_secs(30);
 
+/// A term that is too far ahead of this server's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("node {from} sent term {term}, which is implausible after term {own}")]
+pub(crate) struct ImplausibleTerm {
+    from: NodeId,
+    term: u64,
+    own: u64,
+}
+
 /// Checks that `term`, which node `from` sent, is plausible for a server in term `own`. Logs a term
 /// that is not.
-///
-/// # Errors
-/// The reason why the term is refused.
-pub(crate) fn check(own: u64, term: u64, from: NodeId) -> Result<(), String> {
+pub(crate) fn check(own: u64, term: u64, from: NodeId) -> Result<(), ImplausibleTerm> {
     static REFUSED: Repeated = Repeated::every(LOG_PERIOD);
     if term.saturating_sub(own) <= MAX_LEAP {
         return Ok(());
@@ -29,7 +35,7 @@ pub(crate) fn check(own: u64, term: u64, from: NodeId) -> Result<(), String> {
     if let Some(times) = REFUSED.note() {
         tracing::warn!(from, term, own, times, "implausible term refused");
     }
-    Err(format!("node {from} sent term {term}, which is implausible after term {own}"))
+    Err(ImplausibleTerm { from, term, own })
 }
 
 #[cfg(test)]

@@ -63,11 +63,14 @@ impl Schedule {
     /// Whether the primary, node `holder`, has to begin a run after the `last` one. `now` is its
     /// wall clock.
     pub fn is_due(&self, last: &Run, holder: u64, now: Millis) -> bool {
-        let pause = match last.is_done {
-            _ if last.to != self.to => Duration::ZERO,
-            true => self.every,
-            false if last.holder == holder => self.every.min(RETRY),
-            false => Duration::ZERO,
+        let pause = if last.to != self.to {
+            Duration::ZERO
+        } else if last.is_done {
+            self.every
+        } else if last.holder == holder {
+            self.every.min(RETRY)
+        } else {
+            Duration::ZERO
         };
         // If the last holder's clock was far ahead, backups must not pause until that time.
         Duration::from_millis(now.abs_diff(last.begun)) >= pause

@@ -27,10 +27,7 @@ whole! { u8 u16 u32 u64 u128 usize i8 i16 i32 i64 i128 }
 /// A message with the text and the accepted range.
 pub fn parse<T: Whole>(text: &str, range: &RangeInclusive<T>) -> Result<T, String> {
     let digits = text.strip_prefix('-').unwrap_or(text);
-    let number = match digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        true => text.parse().ok(),
-        false => None,
-    };
+    let number = if digits.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None };
     let number = number.filter(|number| range.contains(number));
     number.ok_or_else(|| format!("`{text}` is not {}", expected(range)))
 }

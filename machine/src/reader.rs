@@ -419,20 +419,20 @@ impl<'a> Reader<'a> {
         self.machine.data_hash
     }
 
-    /// Passes the tables of a service to `look`, which finds the name behind an id.
+    /// Passes the tables of a service to `read`, which finds the name behind an id.
     ///
     /// # Errors
     /// [`CallError`].
     pub fn look_up(
         &self,
         service: &dyn ErasedService,
-        look: impl FnOnce(&View<'_>, &Context<'_>) -> Option<Lookup>,
+        read: impl FnOnce(&View<'_>, &Context<'_>) -> Option<Lookup>,
     ) -> Result<Option<Lookup>, CallError> {
         let Some(version) = self.machine.version_of(service) else { return Ok(None) };
         let mut nothing = Emitted::default();
         let context = Context::new(service.name(), self.machine.moment(version, None), 0, &mut nothing)
             .with_extra_ids(self.machine.extra_ids);
-        Ok(self.read_service(service, PrimaryClocks::default(), |view| look(view, &context))?.0)
+        Ok(self.read_service(service, PrimaryClocks::default(), |view| read(view, &context))?.0)
     }
 
     /// Like [`Self::view_at`], for code of the `service` that may have a bug.

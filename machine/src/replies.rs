@@ -200,9 +200,10 @@ impl Live {
         let Some((id, mut session)) = self.open.take() else { return Ok(()) };
         let bytes = session.inline.len() + self.fresh.len();
         if session.rows == 0 && session.replies <= INLINE.0 && bytes <= INLINE.1 {
-            session.inline = match session.inline.is_empty() {
-                true => self.fresh[..].into(),
-                false => [&session.inline[..], &self.fresh].concat()[..].into(),
+            session.inline = if session.inline.is_empty() {
+                self.fresh[..].into()
+            } else {
+                [&session.inline[..], &self.fresh].concat()[..].into()
             };
         } else if self.fresh_count > 0 {
             self.rows.add(tables, id, &mut session, &self.fresh)?;

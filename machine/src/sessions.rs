@@ -161,8 +161,10 @@ fn owner(tables: &Tables<'_>, session: u64) -> u64 {
 /// Returns a session for `principal`, which sees only its own. 0 stands for nobody in particular:
 /// a cluster without an authority, or a server.
 fn find(tables: &Tables<'_>, id: u64, principal: u64) -> Result<Session, Refusal> {
-    let session = Session::read(tables, id).filter(|_| principal == 0 || owner(tables, id) == principal);
-    session.ok_or_else(|| expired(id))
+    match Session::read(tables, id) {
+        Some(session) if principal == 0 || owner(tables, id) == principal => Ok(session),
+        _ => Err(expired(id)),
+    }
 }
 
 /// Applies a session command.

@@ -81,9 +81,12 @@ impl Machine {
         if let Some(replaced) = &mut replaced {
             replaced.clusters.extend(cluster_id.iter().chain(fork.map(|fork| &fork.original)).cloned());
         }
-        let manual_fork = cluster_id.clone().filter(|_| fork.is_none());
-        let manual_fork =
-            manual_fork.map(|original| ManualFork { original, time: now, keeps_schedule: keep_schedule });
+        let manual_fork = match &cluster_id {
+            Some(original) if fork.is_none() => {
+                Some(ManualFork { original: original.clone(), time: now, keeps_schedule: keep_schedule })
+            }
+            _ => None,
+        };
         let predecessor =
             Predecessor { cluster_id, revision: self.revision, hash: rows.hash(), time: self.time() };
         let least = fork.map_or(self.revision + GAP, |fork| fork.first_revision);

@@ -92,6 +92,7 @@ impl Machine {
         let time = before.time.max(time);
         let has_uptime = self.versions.cluster >= VERSION_3;
         let uptime = if has_uptime { before.uptime.max(uptime.unwrap_or(0)) } else { time };
+        debug_assert!(uptime >= before.uptime, "the uptime goes backwards");
         self.clocks = Clocks { time, uptime };
         let row = self.clocks.distinct_uptime();
         if row == before.distinct_uptime() {

@@ -109,9 +109,10 @@ impl Versions {
         if self.cluster < VERSION_3 && service.starts_with(RESERVED_PREFIX) {
             return None;
         }
-        match self.cluster < FIRST_RELEASE {
-            true => Some(ServiceVersion { version: u32::MAX, commands: UNLIMITED }),
-            false => self.services.get(service).copied(),
+        if self.cluster < FIRST_RELEASE {
+            Some(ServiceVersion { version: u32::MAX, commands: UNLIMITED })
+        } else {
+            self.services.get(service).copied()
         }
     }
 }

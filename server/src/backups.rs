@@ -216,8 +216,9 @@ impl Backups {
     }
 
     pub(crate) fn status(&self) -> Result<BackupStatus> {
-        let (schedule, last) =
-            self.pipeline.look(|reader| Ok((reader.settings()?.backup_schedule(), reader.last_backup()?)))?;
+        let (schedule, last) = self
+            .pipeline
+            .read_state(|reader| Ok((reader.settings()?.backup_schedule(), reader.last_backup()?)))?;
         Ok(BackupStatus {
             every_ms: schedule.as_ref().map(|schedule| schedule.every.as_millis() as u64),
             // A backup from a clock that was ahead must not count as new until that time.
@@ -229,9 +230,10 @@ impl Backups {
     /// Checks that this server could write the scheduled backups, if it became the primary. Returns
     /// the location if the newest backup is missing there, as with a local directory on each host.
     pub(crate) async fn inspect(&self) -> Result<Option<String>> {
-        let Some(Schedule { to, .. }) = self.schedule()?.filter(|_| !self.node.is_witness()) else {
+        if self.node.is_witness() {
             return Ok(None);
-        };
+        }
+        let Some(Schedule { to, .. }) = self.schedule()? else { return Ok(None) };
         let destination = self.destination(&to).await?;
         let inspecting = async {
             self.check_owner()?;
@@ -244,7 +246,10 @@ impl Backups {
 
     /// Returns the location of the schedule if it ignores the condition of a write.
     pub(crate) async fn unconditional(&self) -> Option<String> {
-        let to = self.schedule().ok()?.filter(|_| self.may_write())?.to;
+        if !self.may_write() {
+            return None;
+        }
+        let to = self.schedule().ok()??.to;
         let bucket = self.destination(&to).await.ok().filter(|location| location.dir().is_none())?;
         limited(PROBE_LIMIT, &bucket, bucket.overwrites(rand::random())).await.ok()?.ok()?.then_some(to)
     }
@@ -257,7 +262,8 @@ impl Backups {
     /// Returns false if the cluster has recorded a backup to `to`, but neither that one nor a later
     /// one is there.
     async fn finds_newest(&self, destination: &Location, to: &str) -> Result<bool> {
-        let (last, run) = self.pipeline.look(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
+        let (last, run) =
+            self.pipeline.read_state(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
         let (revision, number) = match last {
             Some(last) if last.to == to => (last.revision, last.run),
             _ if run.is_done && run.to == to => (0, Some(run.number)),
@@ -280,7 +286,7 @@ impl Backups {
     }
 
     fn schedule(&self) -> Result<Option<Schedule>> {
-        Ok(self.pipeline.look(|reader| reader.settings())?.backup_schedule())
+        Ok(self.pipeline.read_state(|reader| reader.settings())?.backup_schedule())
     }
 
     async fn follow_schedule(&self) {
@@ -309,16 +315,15 @@ impl Backups {
 
     async fn run_if_due(&self) -> Result<()> {
         let Some(schedule) = self.schedule()? else { return Ok(()) };
-        let last = self.pipeline.look(|reader| reader.backup_run())?;
+        let last = self.pipeline.read_state(|reader| reader.backup_run())?;
         let holder = self.node.node_id();
         let has_gap = *self.gap_after.borrow() == Some(last.number);
         if !schedule.is_due(&last, holder, self.node.wall()) && !has_gap {
             return Ok(());
         }
-        if self
-            .pipeline
-            .look(|reader| Ok(reader.archive_destination()?.is_some() && reader.archive_end()?.is_none()))?
-        {
+        if self.pipeline.read_state(|reader| {
+            Ok(reader.archive_destination()?.is_some() && reader.archive_end()?.is_none())
+        })? {
             // The archive is about to begin, and needs a backup from after that.
             return Ok(());
         }
@@ -351,9 +356,10 @@ impl Backups {
     async fn check_holds(&self, run: Option<u64>) -> Result<()> {
         let Some(number) = run else { return Ok(()) };
         self.node.read_point(ReadLevel::Linearizable, deadline()).await?;
-        match self.pipeline.look(|reader| reader.backup_run())?.number == number {
-            true => Ok(()),
-            false => Err(Error::Outdated("another server has begun a later backup".to_owned())),
+        if self.pipeline.read_state(|reader| reader.backup_run())?.number == number {
+            Ok(())
+        } else {
+            Err(Error::Outdated("another server has begun a later backup".to_owned()))
         }
     }
 
@@ -383,7 +389,7 @@ impl Backups {
             Err(error) => return Err(error),
         };
 
-        let name = self.pipeline.look(|reader| reader.settings())?.cluster_name().map(str::to_owned);
+        let name = self.pipeline.read_state(|reader| reader.settings())?.cluster_name().map(str::to_owned);
         let mut upload =
             Upload::new(destination, self.manifest(&meta, time_ms, run)?).of_cluster(name, self.ancestry()?);
         let copying = async {
@@ -436,7 +442,7 @@ impl Backups {
     }
 
     fn manifest(&self, meta: &FlushMeta, time_ms: u64, run: Option<u64>) -> Result<Manifest> {
-        let versions = self.pipeline.look(|reader| Ok(reader.versions().clone()))?;
+        let versions = self.pipeline.read_state(|reader| Ok(reader.versions().clone()))?;
         let services = self.node.state().registry().iter().filter_map(|service| {
             Some((service.name().to_owned(), versions.of(service.name())?.version.min(service.version())))
         });

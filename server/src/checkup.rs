@@ -71,7 +71,7 @@ pub(crate) async fn report(
     report.data_memory_bytes = Some(memory.data);
     report.data_memory_limit_bytes = memory.limit.into_iter().chain(memory.own_limit).min();
     report.memory_is_wasted = memory.is_wasted;
-    report.idempotency_keys = pipeline.look(|reader| fullest_key_share(reader, memory))?;
+    report.idempotency_keys = pipeline.read_state(|reader| fullest_key_share(reader, memory))?;
     report.shared_names = pipeline.shared_names().await?;
     report.panics = recent_panics(pipeline)?;
     report.damage = node.state().damage().borrow().clone();
@@ -81,7 +81,7 @@ pub(crate) async fn report(
 /// The callbacks of users' services that have failed lately.
 pub(crate) fn recent_panics(pipeline: &Pipeline) -> Result<Vec<PanicCount>, RequestError> {
     let now = pipeline.node().wall();
-    let records = pipeline.look(|reader| reader.panics())?;
+    let records = pipeline.read_state(|reader| reader.panics())?;
     Ok(records.iter().filter(|record| now < record.time + PANIC_IS_RECENT_MS).map(count_of).collect())
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn owner_of_keys(reader: &Reader<'_>, principal: u64) -> Result<Strin
 
 /// Returns the size of the state and its limit, if `max-state-size` is set.
 pub(crate) fn state_size(pipeline: &Pipeline) -> Result<Option<(u64, u64)>, RequestError> {
-    pipeline.look(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))
+    pipeline.read_state(|reader| Ok(reader.state_size().zip(reader.settings()?.max_state_size())))
 }
 
 /// Whether the state is known to have no room for new data.
@@ -133,7 +133,7 @@ async fn measure(node: &Node) -> Checkup {
         peer: info.peer,
         round_trip_us: ping.as_ref().ok().map(|ping| ping.round_trip.as_micros() as u64),
         clock_offset_ms: ping.as_ref().ok().map(|ping| ping.clock_offset_ms),
-        error: ping.err(),
+        error: ping.err().map(|error| error.to_string()),
     });
     Checkup {
         name: node.name().to_owned(),

@@ -41,7 +41,10 @@ impl RestoreCheck {
 
     /// Says why the node would not read its `--restore-from` at all.
     pub(crate) fn flag_error(&self) -> Option<String> {
-        let from = self.restore_from.as_ref().filter(|_| self.is_only_stored)?;
+        if !self.is_only_stored {
+            return None;
+        }
+        let from = self.restore_from.as_ref()?;
         Some(format!(
             "--restore-from {from} is only stored in the data directory. After the loss of all disks, the peers would \
              bootstrap an empty cluster. Pass the flag at every start, or remove it with --restore-from none"

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::pipeline::{Pipeline, RequestError, deadline};
 use crate::slots;
 
-/// The longest time between two looks at the schedules, in milliseconds.
+/// The longest time between two checks of the schedules, in milliseconds.
 const POLL_MS: Millis = 250;
 /// The pause before a slot whose job was refused is tried again, in milliseconds.
 const RETRY_MS: Millis = 2_000;
@@ -109,7 +109,7 @@ impl Scheduler {
     /// Logs the commands that are due at `now`. Returns the pause until the next round.
     async fn round(&mut self, now: Millis) -> Result<Millis, RequestError> {
         let knows_lead = self.pipeline.node().logged_time_lead().is_some();
-        let (active, authors, cloned_at, slew) = self.pipeline.look(|reader| {
+        let (active, authors, cloned_at, slew) = self.pipeline.read_state(|reader| {
             let mut active = reader.view(Schedules::NAME, schedules::states)?;
             active.retain(|(_, state)| !state.is_paused);
             let authors = authors_of(&active, reader)?;
@@ -208,8 +208,8 @@ fn corrected(state: &State, stored: Millis, now: Millis) -> Option<Millis> {
 /// Says why each schedule does not fire, unless a person has paused it.
 pub(crate) fn errors(pipeline: &Pipeline) -> Result<BTreeMap<String, String>, RequestError> {
     // Unlike the wall clock, the logged time stops in an outage.
-    let (all, now) =
-        pipeline.look(|reader| Ok((reader.view(Schedules::NAME, schedules::states)?, reader.wall_time())))?;
+    let (all, now) = pipeline
+        .read_state(|reader| Ok((reader.view(Schedules::NAME, schedules::states)?, reader.wall_time())))?;
     let error = |(name, state): (String, State)| {
         let late = state.next_ms.and_then(|slot| now.checked_sub(slot)).filter(|late| *late > LATE_MS);
         let late = late.map(|late| format!("its job has been refused for {} s", late / 1_000));

@@ -17,7 +17,7 @@ use crate::pipeline::{Pipeline, deadline};
 /// Asks all members for their programs.
 pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
     let builds = pipeline.node().builds().await;
-    let finalized = pipeline.look(|reader| Ok(reader.versions().clone()))?;
+    let finalized = pipeline.read_state(|reader| Ok(reader.versions().clone()))?;
     let beyond = |versions: &Versions| {
         let supported = builds.iter().filter_map(|(_, build)| build.as_ref().ok());
         Vec::from_iter(supported.flat_map(|build| build.supports.beyond(versions)).collect::<BTreeSet<_>>())
@@ -75,7 +75,7 @@ pub(crate) async fn finalize(
     if no_memory_limit {
         commands.push(set(LIMIT_BY_MEMORY, "off"));
     }
-    let settings = pipeline.look(|reader| reader.settings())?;
+    let settings = pipeline.read_state(|reader| reader.settings())?;
     if settings.backup_schedule().is_some() && !settings.values.contains_key(BACKUP_CONTINUOUS) {
         commands.push(set(BACKUP_CONTINUOUS, "on"));
     }
@@ -94,18 +94,20 @@ fn not_yet(cause: impl Display) -> ErrorResponse {
 async fn check_idempotency_keys(pipeline: &Pipeline, memory: Option<Room>) -> Result<(), ErrorResponse> {
     let mut bytes = BTreeMap::new();
     let mut after = None;
-    while let Some(last) = pipeline.look(|reader| reader.count_former_keys(after.as_ref(), &mut bytes))? {
+    while let Some(last) =
+        pipeline.read_state(|reader| reader.count_former_keys(after.as_ref(), &mut bytes))?
+    {
         after = Some(last);
         tokio::task::yield_now().await;
     }
-    let Some(share) = pipeline.look(|reader| reader.exceeded_key_share(memory, &bytes))? else {
+    let Some(share) = pipeline.read_state(|reader| reader.exceeded_key_share(memory, &bytes))? else {
         return Ok(());
     };
     Err(not_yet(format!(
         "the idempotency keys of {} need {} KiB, and the new version gives them {} KiB, so it could refuse their \
          writes. Let keys expire sooner with `quorate cluster set idempotency-ttl TIME`, or make more room in the \
          memory, and in max-state-size if that is set",
-        pipeline.look(|reader| owner_of_keys(reader, share.principal))?,
+        pipeline.read_state(|reader| owner_of_keys(reader, share.principal))?,
         share.used >> 10,
         share.limit >> 10
     )))

@@ -70,10 +70,10 @@ impl Presence {
     /// I/O errors do not count as a loss, because the server detects a failed disk in other ways.
     pub fn lost(&mut self) -> Option<String> {
         // The log and the tables stop listing a file before they delete it. So if they deleted one
-        // during a look, the next look does not expect it.
-        let mut lost = self.look()?;
+        // during a check, the next check does not expect it.
+        let mut lost = self.check()?;
         loop {
-            let again = self.look()?;
+            let again = self.check()?;
             if again == lost {
                 return Some(lost);
             }
@@ -81,7 +81,7 @@ impl Presence {
         }
     }
 
-    fn look(&mut self) -> Option<String> {
+    fn check(&mut self) -> Option<String> {
         let dir = self.dir.display().to_string();
         if let Some(change) = changed(&*self.fs, &self.dir, self.root) {
             return Some(format!("its directory {dir} {change}"));
@@ -99,10 +99,10 @@ impl Presence {
         if let Some(change) = changed(&*self.fs, &mark, self.mark) {
             return Some(format!("{} {change}", mark.display()));
         }
-        self.look_at_log().or_else(|| self.state.clone().unless_switching(|| self.look_at_tables()))
+        self.check_log().or_else(|| self.state.clone().unless_switching(|| self.check_tables()))
     }
 
-    fn look_at_log(&mut self) -> Option<String> {
+    fn check_log(&mut self) -> Option<String> {
         let dir = self.dir.join("log");
         if let Some(change) = changed(&*self.fs, &dir, self.log_dir) {
             return Some(format!("{} {change}", dir.display()));
@@ -112,7 +112,7 @@ impl Presence {
         files.iter().find_map(|file| check_file(&*self.fs, &mut self.log, file))
     }
 
-    fn look_at_tables(&mut self) -> Option<String> {
+    fn check_tables(&mut self) -> Option<String> {
         // If the state is unusable, the server stops anyway.
         let store = self.state.store().ok()?;
         let tables = store.dir();

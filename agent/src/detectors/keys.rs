@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use super::DetectorError;
 use crate::host::Host;
 
-/// How often to look whether a server that joins has got its keys.
+/// How often to check whether a server that joins has got its keys.
 const JOINING: Duration = Duration::from_millis(200);
-/// How often to look whether the server has a new certificate. If the server has joined again, the
+/// How often to check whether the server has a new certificate. If the server has joined again, the
 /// others refuse its old one.
 const RENEWAL: Duration = Duration::from_secs(5);
 
@@ -35,7 +35,7 @@ fn read(medium: &Medium, dir: &Path) -> Result<Option<Keyring>, KeyError> {
     Keyring::open_in(Arc::new(KeysOn(Arc::clone(&medium.fs))), dir, Arc::new(DefaultTimeProvider))
 }
 
-fn look(medium: &Medium, dir: &Path) -> Result<Found, KeyError> {
+fn read_dir(medium: &Medium, dir: &Path) -> Result<Found, KeyError> {
     // Read first, because a server that joins gets its keys before its identity.
     let has_joined = !matches!(Identity::read_on(&*medium.fs, dir), Ok(None));
     Ok(match read(medium, dir)? {
@@ -66,9 +66,9 @@ pub(crate) fn open(medium: &Medium, dir: &Path) -> Result<Option<Keyring>, Detec
 pub(crate) async fn find(medium: &Medium, dir: &Path, waits: bool) -> Result<Option<Keyring>, DetectorError> {
     let mut is_waiting = false;
     loop {
-        let (looking, path) = (medium.clone(), dir.to_owned());
+        let (own_medium, path) = (medium.clone(), dir.to_owned());
         // The disk may hang, and this process must go on.
-        let found = medium.blocking.run(move || look(&looking, &path)).await;
+        let found = medium.blocking.run(move || read_dir(&own_medium, &path)).await;
         let found = found.map_err(|error| DetectorError::System { what: "cannot read keys", error })?;
         match found.map_err(unusable(dir))? {
             Found::Secured(keyring) => return Ok(Some(keyring)),

@@ -4,8 +4,8 @@
 pub mod gfd;
 pub(crate) mod guard;
 pub(crate) mod keys;
-pub(crate) mod lasting;
 pub mod lfd;
+pub(crate) mod recurring;
 mod states;
 mod watchers;
 pub mod web;
@@ -31,7 +31,7 @@ use crate::host::Host;
 use crate::process::runtime::Runtime;
 
 /// Number of times per heartbeat interval that a detector checks whether a late peer is dead.
-const LOOKS: u32 = 5;
+const CHECKS: u32 = 5;
 
 /// The reason why a detector or manager stopped or did not start.
 #[derive(Debug, thiserror::Error)]

@@ -9,11 +9,11 @@ use quorate_api::membership::{MemberOp, MembersChange, Transfer};
 use quorate_api::problem::{Outcome, Problem, code};
 use quorate_api::settings::SettingsChange;
 use quorate_api::{headers, paths};
-use quorate_policy::membership::{Change, Down, Seen};
+use quorate_policy::membership::{Change, Down, Observation};
 use quorate_ports::client::{Client, chain};
 use serde::Serialize;
 
-use super::look::{Cluster, Server};
+use super::observe::{Cluster, Server};
 
 /// Maximum time for a change. A server gives up earlier and reports the reason.
 const CHANGE_LIMIT: Duration = Duration::from_secs(40);
@@ -36,7 +36,7 @@ enum Request {
 impl Act {
     /// Creates the request. It is valid only as long as the membership and the settings are those
     /// in `cluster`.
-    pub(super) fn new(change: &Change, seen: &Seen, cluster: &Cluster, leader: &Server) -> Self {
+    pub(super) fn new(change: &Change, seen: &Observation, cluster: &Cluster, leader: &Server) -> Self {
         let if_membership = Some(cluster.membership.clone());
         let if_settings = Some(cluster.settings.revision);
         let name = |id: u64| {
@@ -160,8 +160,8 @@ async fn post(
     }
     let text = answer.text().await.unwrap_or_default();
     let problem = serde_json::from_str::<Problem>(&text).ok().filter(|problem| !problem.code.is_empty());
-    let passing = [code::CHANGED, code::NO_PRIMARY, code::NOT_PRIMARY, code::TIMEOUT];
-    let outdated = problem.as_ref().is_some_and(|problem| passing.contains(&&*problem.code));
+    let transient = [code::CHANGED, code::NO_PRIMARY, code::NOT_PRIMARY, code::TIMEOUT];
+    let outdated = problem.as_ref().is_some_and(|problem| transient.contains(&&*problem.code));
     let why = match problem {
         Some(Problem { detail, outcome: Some(Outcome::NotApplied), .. }) => format!("not done: {detail}"),
         Some(Problem { detail, .. }) => format!("unknown whether it was done: {detail}"),

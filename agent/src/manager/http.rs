@@ -10,14 +10,14 @@ use axum::{Json, Router};
 use quorate_api::manager::{Hello, HelloServer, ManagerStatus, Next, Observed};
 use quorate_api::paths;
 use quorate_api::view::View;
-use quorate_policy::membership::{Plan, Seen};
+use quorate_policy::membership::{Observation, Plan};
 use quorate_ports::ClusterHeader;
 use quorate_ports::identity::{Kind, alive};
 use quorate_ports::input;
 use quorate_ports::line::Offer;
 use tokio::sync::watch;
 
-use super::look::Cluster;
+use super::observe::Cluster;
 
 /// The data for the HTTP API, as of the last observation.
 #[derive(Debug, Clone, Default)]
@@ -50,7 +50,7 @@ impl Published {
         &mut self,
         cluster: Option<&Cluster>,
         view: Option<&View>,
-        seen: &Seen,
+        seen: &Observation,
         plan: &Plan,
     ) {
         let settings = cluster.map(|cluster| &cluster.settings);

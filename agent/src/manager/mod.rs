@@ -12,8 +12,8 @@
 
 mod act;
 mod http;
-mod look;
 mod metrics;
+mod observe;
 mod roster;
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_api::view::View;
 use quorate_machine::Settings;
-use quorate_policy::membership::{Change, Down, Observer, Plan, Seen, plan};
+use quorate_policy::membership::{Change, Down, Observation, Observer, Plan, plan};
 use quorate_ports::Port;
 use quorate_ports::client::Client;
 use quorate_ports::identity::Kind;
@@ -40,8 +40,8 @@ use tokio::task::JoinHandle;
 
 use self::act::{Act, Failed};
 use self::http::Published;
-use self::look::{Cluster, Server};
 use self::metrics::Metrics;
+use self::observe::{Cluster, Server};
 use self::roster::Roster;
 use crate::detectors::guard::{Guard, Servers};
 use crate::detectors::{DetectorError, aligned_interval, keys, listen, terminated, web};
@@ -50,7 +50,7 @@ use crate::sometimes;
 
 const NAME: &str = "RM";
 /// Maximum time between two observations of the cluster. A change of the view causes one at once.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 /// Time before the manager requests a change again that the cluster refused.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
 /// The manager repeats a launch request if the server is not in the view after this time.
@@ -99,7 +99,7 @@ struct Manager {
     /// The id of another cluster that the manager has already reported.
     foreign: Option<String>,
     /// The change in progress.
-    doing: Option<Doing>,
+    doing: Option<Activity>,
     /// Changes that the cluster refused, with the time and the reason.
     refused: Vec<(Instant, Change, String)>,
     /// By server name: the dead incarnation for which a launch was requested, and when.
@@ -110,7 +110,7 @@ struct Manager {
 }
 
 /// A change in progress.
-struct Doing {
+struct Activity {
     change: Change,
     what: String,
     /// The URL of the primary that makes the change.
@@ -184,7 +184,7 @@ pub(crate) async fn serve(
     let (view, views) = watch::channel(None);
     let roster = Arc::new(Mutex::new(Roster::new(args.transcript)));
     let printed = Arc::clone(&roster);
-    let following = look::follow(client.clone(), args.gfd.clone(), move |now| {
+    let following = observe::follow(client.clone(), args.gfd.clone(), move |now| {
         printed.lock().viewed(now.clone());
         view.send_if_modified(|view| std::mem::replace(view, now).is_some() || view.is_some());
     });
@@ -226,10 +226,10 @@ pub(crate) async fn serve(
 
 impl Manager {
     async fn run(mut self, mut views: watch::Receiver<Option<View>>) -> std::convert::Infallible {
-        let mut looks = aligned_interval(LOOK);
+        let mut polls = aligned_interval(POLL);
         loop {
             tokio::select! {
-                _ = looks.tick() => {}
+                _ = polls.tick() => {}
                 Ok(()) = views.changed() => {}
                 result = done(&mut self.doing) => {
                     // Waits for the next observation, which shows the effect of the change.
@@ -254,7 +254,7 @@ impl Manager {
             }
         }
         let (cluster, foreign) =
-            look::cluster(&self.client, &mut self.urls, self.cluster_id.as_deref()).await;
+            observe::cluster(&self.client, &mut self.urls, self.cluster_id.as_deref()).await;
         if let Some(cluster) = &cluster {
             self.settings = Some(cluster.settings.clone());
             self.cluster_id.get_or_insert_with(|| cluster.cluster_id.clone());
@@ -262,7 +262,8 @@ impl Manager {
         self.refused.retain(|(at, ..)| at.elapsed() < REFUSED_FOR);
         let refused = self.refused.iter().map(|(_, change, why)| (change.clone(), why.clone())).collect();
         let settings = self.settings.as_ref();
-        let seen = look::seen(cluster.as_ref(), view, settings, &mut self.observer, refused, Instant::now());
+        let seen =
+            observe::seen(cluster.as_ref(), view, settings, &mut self.observer, refused, Instant::now());
         let mut plan = plan(&seen);
         if let (Some(foreign), Some(ours)) = (foreign, &self.cluster_id) {
             let text = format!(
@@ -313,7 +314,7 @@ impl Manager {
             let act = Act::new(change, &seen, cluster, leader);
             let task = tokio::spawn(act.carry_out(self.client.clone()));
             let doing =
-                Doing { change: change.clone(), what: what.clone(), leader: leader.url.clone(), task };
+                Activity { change: change.clone(), what: what.clone(), leader: leader.url.clone(), task };
             self.doing = Some(doing);
             tracing::info!(what, why, membership = %cluster.membership, settings = cluster.settings.revision,
                            view = view.map(|view| view.revision), "{}", LogTexts::of(change).begun);
@@ -321,7 +322,7 @@ impl Manager {
     }
 
     fn finished(&mut self, result: Result<(), Failed>) {
-        let Some(Doing { change, what, .. }) = self.doing.take() else { return };
+        let Some(Activity { change, what, .. }) = self.doing.take() else { return };
         let last = match &result {
             Ok(()) => format!("done: {what}"),
             Err(why) => format!("{what}: {why}"),
@@ -385,12 +386,12 @@ impl Manager {
         }
     }
 
-    fn publish(&self, cluster: Option<&Cluster>, view: Option<&View>, seen: &Seen, plan: &Plan) {
+    fn publish(&self, cluster: Option<&Cluster>, view: Option<&View>, seen: &Observation, plan: &Plan) {
         self.published.send_modify(|published| published.update(cluster, view, seen, plan));
     }
 }
 
-async fn done(doing: &mut Option<Doing>) -> Result<(), Failed> {
+async fn done(doing: &mut Option<Activity>) -> Result<(), Failed> {
     match doing {
         Some(doing) => {
             let broke = |error| Err(Failed::new(format!("the task was cancelled or panicked: {error}")));

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::view::{Health, View};
-use quorate_policy::membership::Seen;
+use quorate_policy::membership::Observation;
 use quorate_ports::transcript::Transcript;
 
 use super::NAME;
-use super::look::{self, Cluster};
+use super::observe::{self, Cluster};
 
 /// What the manager has printed about the servers.
 pub(super) struct Roster {
@@ -45,8 +45,8 @@ impl Roster {
     }
 
     /// Takes over the servers that an observation has found.
-    pub(super) fn observed(&mut self, seen: &Seen, cluster: Option<&Cluster>) {
-        let present: BTreeMap<&str, bool> = look::present(seen, cluster, self.view.as_ref());
+    pub(super) fn observed(&mut self, seen: &Observation, cluster: Option<&Cluster>) {
+        let present: BTreeMap<&str, bool> = observe::present(seen, cluster, self.view.as_ref());
         let found = present.keys().map(|name| (*name).to_owned());
         if seen.primary.is_some() {
             self.set(found.collect());
@@ -95,9 +95,9 @@ mod tests {
 
     #[test]
     fn a_death_between_two_observations_is_not_missed() {
-        let cluster = look::tests::cluster([Some(20), Some(20)], [true, true]);
+        let cluster = observe::tests::cluster([Some(20), Some(20)], [true, true]);
         let seen =
-            look::seen(Some(&cluster), None, None, &mut Observer::default(), Vec::new(), Instant::now());
+            observe::seen(Some(&cluster), None, None, &mut Observer::default(), Vec::new(), Instant::now());
         let mut roster = Roster::new(Transcript::default());
         // Returns the number of members after the view, and after an observation that shows all three.
         let mut step = |state, incarnation| {

@@ -20,7 +20,7 @@ use quorate_tls::KeyFiles as _;
 use reqwest::StatusCode;
 use tokio::sync::watch;
 
-use crate::detectors::lasting::LastingProblem;
+use crate::detectors::recurring::RecurringProblem;
 use crate::detectors::{aligned_interval, detail};
 
 /// Interval between two updates.
@@ -55,7 +55,7 @@ impl Members {
     pub(super) async fn follow(self, medium: &Medium, listed: watch::Sender<Vec<Node>>) -> Infallible {
         let mut stored = read(&*medium.fs, &self.file);
         listed.send_replace(stored.clone());
-        let (mut unpublished, mut unwritten) = (LastingProblem::default(), LastingProblem::default());
+        let (mut unpublished, mut unwritten) = (RecurringProblem::default(), RecurringProblem::default());
         let mut updates = aligned_interval(INTERVAL);
         loop {
             updates.tick().await;
@@ -99,7 +99,7 @@ impl Members {
     }
 
     /// Publishes this node's addresses if its server is a member, and the list has other ones.
-    async fn publish(&self, members: &[Node], problem: &mut LastingProblem) {
+    async fn publish(&self, members: &[Node], problem: &mut RecurringProblem) {
         let own = members.iter().find(|member| member.name == self.name);
         if own.is_none_or(|own| own.detectors.as_ref() == Some(&self.detectors)) {
             return;

@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::process::{Child, Command};
 
 /// Interval between two searches for orphans that have exited.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 
 /// Process ids of the children that tokio waits for.
 static OWN: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
@@ -69,7 +69,7 @@ pub fn reap_orphans() {
     let reaping = std::thread::Builder::new().name("reaper".to_owned()).spawn(|| {
         loop {
             while reap_one() {}
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL);
         }
     });
     if let Err(error) = reaping {
@@ -81,8 +81,8 @@ pub fn reap_orphans() {
 /// is a child of our own. tokio reaps that child, so a later call finds the orphans after it.
 fn reap_one() -> bool {
     let own = own();
-    let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG;
-    let ended = match waitid(Id::All, look | WaitPidFlag::WNOWAIT) {
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG;
+    let ended = match waitid(Id::All, flags | WaitPidFlag::WNOWAIT) {
         Ok(WaitStatus::Exited(pid, _) | WaitStatus::Signaled(pid, ..)) => pid,
         Err(Errno::EINTR) => return true,
         Ok(_) | Err(_) => return false,
@@ -90,11 +90,11 @@ fn reap_one() -> bool {
     if own.contains(&ended.as_raw()) {
         return false;
     }
-    reap(ended, look)
+    reap(ended, flags)
 }
 
-fn reap(pid: Pid, look: WaitPidFlag) -> bool {
-    match waitid(Id::Pid(pid), look) {
+fn reap(pid: Pid, flags: WaitPidFlag) -> bool {
+    match waitid(Id::Pid(pid), flags) {
         Ok(status) => {
             tracing::debug!(pid = pid.as_raw(), ?status, "reaped orphan");
             true

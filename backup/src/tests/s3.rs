@@ -183,9 +183,12 @@ async fn a_huge_object_is_refused() {
 #[tokio::test]
 async fn a_bucket_may_need_or_reject_checksums_and_may_forbid_deletes() {
     for needs_checksum in [true, false] {
-        let mock = Mock::start(None, move |request| match request.starts_with("DELETE") {
-            true => Fate::Forbidden("AccessDenied"),
-            false => Fate::NeedsChecksum(needs_checksum),
+        let mock = Mock::start(None, move |request| {
+            if request.starts_with("DELETE") {
+                Fate::Forbidden("AccessDenied")
+            } else {
+                Fate::NeedsChecksum(needs_checksum)
+            }
         });
         let to = open(&mock.url, &[]).unwrap();
         to.probe(1).await.unwrap();
@@ -280,9 +283,12 @@ async fn only_an_empty_listing_passes_for_an_empty_location() {
 async fn the_404_of_a_gateway_makes_no_backup_incomplete() {
     let written = Mock::start(None, |_| Fate::Answered);
     write(&open(&written.url, &[]).unwrap(), 1, b"rows").await;
-    let gateway = Mock::start(None, |request| match request.ends_with("manifest.json") {
-        true => Fate::Reply(404, "<html>no route</html>"),
-        false => Fate::Answered,
+    let gateway = Mock::start(None, |request| {
+        if request.ends_with("manifest.json") {
+            Fate::Reply(404, "<html>no route</html>")
+        } else {
+            Fate::Answered
+        }
     });
     gateway.objects.lock().unwrap().clone_from(&written.objects.lock().unwrap());
     let listing = open(&gateway.url, &[]).unwrap().listing(Depth::All).await.unwrap();
@@ -294,9 +300,8 @@ async fn the_404_of_a_gateway_makes_no_backup_incomplete() {
 async fn a_probe_fails_if_the_store_hides_absent_objects_or_lists_others() {
     let error = probe_error(&Mock::start(None, |_| Fate::HidesAbsence).url, &[]).await;
     assert!(error.contains("s3:ListBucket"), "{error}");
-    let other_listing = Mock::start(None, |request| match request.contains("probe") {
-        true => Fate::Answered,
-        false => Fate::Reply(200, "<ListBucketResult/>"),
+    let other_listing = Mock::start(None, |request| {
+        if request.contains("probe") { Fate::Answered } else { Fate::Reply(200, "<ListBucketResult/>") }
     });
     assert!(probe_error(&other_listing.url, &[]).await.contains("does not list"));
     assert!(other_listing.objects.lock().unwrap().is_empty());

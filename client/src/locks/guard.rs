@@ -141,12 +141,12 @@ impl LockGuard {
     }
 
     /// Whether the lock is lost: the timer has ended, or the client has learned of a forced release or of a
-    /// lasting [error](Self::error).
+    /// permanent [error](Self::error).
     pub fn is_lost(&self) -> bool {
         self.remaining().is_zero()
     }
 
-    /// Why the client cannot keep the lock: a [lasting error](Error::is_lasting), or the refusal of a token
+    /// Why the client cannot keep the lock: a [permanent error](Error::is_lasting), or the refusal of a token
     /// whose file may still change. `None` after an outage or a forced release.
     pub fn error(&self) -> Option<Error> {
         self.hold.grant.lease.error()
@@ -269,7 +269,7 @@ async fn serve(
     claimant.withdraw(Some(token), |result| drop(report.send(result))).await;
 }
 
-/// Returns when the cluster says that a grant has ended, or after a lasting error.
+/// Returns when the cluster says that a grant has ended, or after a permanent error.
 async fn taken_away(client: &Client, grant: &Grant) {
     loop {
         sleep(WATCH_DELAY).await;

@@ -98,7 +98,7 @@ impl Lease {
         self.state.ended().await;
     }
 
-    /// The [lasting error](Error::is_lasting) that has ended the renewals, or the refusal of a token whose
+    /// The [permanent error](Error::is_lasting) that has ended the renewals, or the refusal of a token whose
     /// file may still change.
     pub fn error(&self) -> Option<Error> {
         self.state.error()
@@ -145,7 +145,7 @@ pub(super) struct LeaseState {
 struct Renewed {
     at: Moment,
     lapses: u64,
-    /// The lasting error or the refused token that has prevented renewals since.
+    /// The permanent error or the refused token that has prevented renewals since.
     error: Option<Error>,
 }
 
@@ -217,7 +217,7 @@ impl LeaseState {
         renewed.error.take_if(|error| !error.is_lasting());
     }
 
-    /// Records why a request for the lease has failed. A lasting error gives the lease up.
+    /// Records why a request for the lease has failed. A permanent error gives the lease up.
     pub(super) fn failed(&self, error: &Error) {
         if !self.has_ended() && (error.is_lasting() || error.awaits_token()) {
             self.renewed.lock().error = Some(error.clone());
@@ -314,7 +314,7 @@ impl SharedLeases {
     }
 }
 
-/// The lasting error that has ended a lease, or else the refusal that the cluster would give.
+/// The permanent error that has ended a lease, or else the refusal that the cluster would give.
 pub(super) fn lease_ended(lease: &LeaseState) -> Error {
     if let Some(error) = lease.error().filter(Error::is_lasting) {
         return error;

@@ -16,7 +16,7 @@ const DISTRUST_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Last {
     Answered,
-    /// It failed without a time-out, so another attempt costs little.
+    /// It failed without a timeout, so another attempt costs little.
     Failed,
     /// It timed out, or the first probe has no answer yet.
     #[default]

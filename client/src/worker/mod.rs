@@ -213,7 +213,7 @@ impl Worker {
     ///
     /// # Errors
     /// If the cluster refuses the worker, for example because its name is invalid, and after any
-    /// [lasting error](Error::is_lasting). After a temporary failure, or while the queue has too many
+    /// [permanent error](Error::is_lasting). After a temporary failure, or while the queue has too many
     /// workers, the worker retries, and reports a [`WorkerEvent::Trouble`].
     pub async fn run<W, F>(
         self,

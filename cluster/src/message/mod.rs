@@ -371,21 +371,15 @@ impl Hello {
         Self { build, oldest: OLDEST_PROTOCOL_VERSION, newest: PROTOCOL_VERSION, lineage }
     }
 
-    /// Checks that this build can be in a cluster with the sender's. The error names the remedy.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Checks that this build can be in a cluster with the sender's.
+    pub(crate) fn check(&self) -> Result<(), Incompatible> {
         let Self { build, oldest, newest, .. } = self;
         // All releases have the same version of the protocol.
         if Version::parse(build).is_ok_and(|version| version < OLDEST_PEER) {
-            return Err(format!(
-                "the peer runs release {build}, and this build needs peers of {OLDEST_PEER} or later. Stop all \
-                 servers, start them with the new program, and run `quorate cluster upgrade finalize`"
-            ));
+            return Err(Incompatible::Release { build: build.clone() });
         }
         if Self::of([0; 16]).common_version(self).is_none() {
-            return Err(format!(
-                "the peer runs version {build}, which supports only the peer protocols {oldest} to {newest}, and \
-                 this build uses {PROTOCOL_VERSION}"
-            ));
+            return Err(Incompatible::Protocol { build: build.clone(), oldest: *oldest, newest: *newest });
         }
         Ok(())
     }
@@ -395,6 +389,21 @@ impl Hello {
         let newest = self.newest.min(other.newest);
         (newest >= self.oldest.max(other.oldest)).then_some(newest)
     }
+}
+
+/// Why this build cannot be in a cluster with a peer's.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Incompatible {
+    #[error(
+        "the peer runs release {build}, and this build needs peers of {OLDEST_PEER} or later. Stop all servers, \
+         start them with the new program, and run `quorate cluster upgrade finalize`"
+    )]
+    Release { build: String },
+    #[error(
+        "the peer runs version {build}, which supports only the peer protocols {oldest} to {newest}, and this \
+         build uses {PROTOCOL_VERSION}"
+    )]
+    Protocol { build: String, oldest: u8, newest: u8 },
 }
 
 /// Proof that a server lost log entries: within one term its log may only grow.

@@ -17,8 +17,8 @@
 //! | `maintenance` | flushes, ticks, checkpoints |
 //! | `reports` | status, surveys, pages of the log |
 //!
-//! `start` creates and connects the parts, as `options` describes. `serve` passes each request of a
-//! peer to its part. This file passes each call of the server to its part.
+//! `start` opens the directory as `options` describes, `parts` connects the parts, and `tasks` spawns their
+//! tasks. `serve` passes each request of a peer to its part. This file passes each call of the server to its part.
 
 mod bootstrap;
 mod consensus;
@@ -28,6 +28,7 @@ mod health;
 mod maintenance;
 mod membership;
 mod options;
+mod parts;
 mod peers;
 mod reports;
 mod requests;
@@ -35,12 +36,13 @@ mod security;
 mod serve;
 mod shared;
 mod start;
+mod tasks;
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,56 +61,33 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use self::bootstrap::{Backups, Bootstrap, Consent, Found, Holding, LastState, Target, majority_time};
-use self::consensus::fencing::Fencing;
-use self::consensus::follower::Follower;
-use self::consensus::leadership::Leadership;
-use self::consensus::succession::Succession;
 pub use self::directory::copy_mark::CopyMark;
-use self::directory::file_watch::FileWatch;
 pub use self::directory::join::{JoinError, parse_cluster_id};
 pub use self::directory::open::StartError;
-use self::events::file::EventFile;
-use self::events::journal::Journal;
-use self::events::primary::{Elections, Handover};
-use self::maintenance::checkpoints::Checkpoints;
-use self::maintenance::flush_turns::FlushTurns;
-use self::membership::joins::Joins;
-use self::membership::operations::Membership;
+use self::events::primary::Handover;
 pub use self::options::{LOG_KEEP, NodeOptions, Timing};
-use self::peers::member_search::MemberSearch;
+use self::parts::Parts;
 pub use self::peers::moves::Relocation;
-use self::peers::reports::Reports;
-use self::peers::senders::Senders;
-use self::reports::log_view::LogView;
 pub use self::reports::log_view::{LogPage, LoggedDelta};
 pub use self::reports::peers::PeerReport;
 pub use self::reports::status::{ClusterStatus, MemberStatus};
 pub use self::reports::survey::Ping;
-use self::requests::admission::Admission;
-use self::requests::capacity::Capacity;
 pub use self::requests::capacity::{ENTRY_FRACTION, MemoryUse};
-use self::requests::copies::Copies;
 pub use self::requests::copies::{CopyWait, TooFewCopies};
 pub use self::requests::cursors::CursorTable;
-use self::requests::leader_clock::LeaderClock;
-use self::requests::mode::{Mode, settings};
+use self::requests::mode::settings;
 pub use self::requests::probes::ProbeReader;
+use self::requests::proposer;
 pub use self::requests::proposer::turn::{Submitted, Turn};
-use self::requests::proposer::{self, Proposer};
-use self::requests::reader::Reader;
 pub use self::requests::reader::{ReadLevel, ReadPoint};
 pub use self::requests::scripts::ScriptRunner;
-use self::requests::scripts::Scripts;
-use self::security::ca_rotation::CaRotation;
 pub use self::shared::core::CAUGHT_UP;
-use self::shared::core::Core;
-use self::shared::lanes::{ASK, Lanes};
-use self::shared::lifecycle::Lifecycle;
+use self::shared::lanes::ASK;
 pub use self::shared::missing_members::MissingMember;
 use crate::clock::Clock;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
-use crate::message::{MembersReply, MembersRequest, OptionalPorts, Stamp};
+use crate::message::{MembersReply, MembersRequest, Stamp};
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
 const PRESENCE_LIMIT: Duration = Duration::from_secs(2);
@@ -123,49 +102,12 @@ pub struct Node {
     parts: Arc<Parts>,
 }
 
-struct Parts {
-    core: Arc<Core>,
-    lanes: Arc<Lanes>,
-    lifecycle: Arc<Lifecycle>,
-    state: State,
-    clock: Arc<LeaderClock>,
-    admission: Arc<Admission>,
-    capacity: Arc<Capacity>,
-    proposer: Arc<Proposer>,
-    scripts: Scripts,
-    copies: Arc<Copies>,
-    reader: Arc<Reader>,
-    search: Arc<MemberSearch>,
-    senders: Arc<Senders>,
-    reports: Arc<Reports>,
-    fencing: Arc<Fencing>,
-    follower: Follower,
-    mode: Arc<Mode>,
-    leadership: Arc<Leadership>,
-    succession: Succession,
-    joins: Arc<Joins>,
-    membership: Membership,
-    checkpoints: Arc<Checkpoints>,
-    flush_turns: Arc<FlushTurns>,
-    file_watch: Arc<FileWatch>,
-    journal: Arc<Journal>,
-    event_file: Arc<EventFile>,
-    decision: watch::Sender<HealthDecision>,
-    ports: OnceLock<OptionalPorts>,
-    cursors: OnceLock<Arc<dyn CursorTable>>,
-    probe_reader: OnceLock<Weak<dyn ProbeReader>>,
-    elections: Arc<Elections>,
-    log_view: LogView,
-    ca_rotation: Arc<CaRotation>,
-    keyring: Option<Keyring>,
-}
-
 impl Node {
     /// Waits until the node has failed and must stop. Returns the cause.
     pub async fn failed(&self) -> Failure {
         let failure = self.parts.lifecycle.failed().await;
-        self.parts.journal.record_stop(&format!("it has failed: {failure}"));
-        if let Some(only_copy) = self.parts.fencing.only_copy().await {
+        self.parts.events.journal.record_stop(&format!("it has failed: {failure}"));
+        if let Some(only_copy) = self.parts.consensus.fencing.only_copy().await {
             return only_copy;
         }
         if failure.kind != FailureKind::Other {
@@ -173,7 +115,7 @@ impl Node {
         }
         // A write often fails before the check for missing files runs. Missing files are the better
         // explanation.
-        match tokio::time::timeout(PRESENCE_LIMIT, self.parts.file_watch.lost()).await {
+        match tokio::time::timeout(PRESENCE_LIMIT, self.parts.maintenance.file_watch.lost()).await {
             Ok(Some(lost)) => Failure::new(lost.kind, format!("{}. First error: {failure}", lost.cause)),
             _ => failure,
         }
@@ -188,7 +130,7 @@ impl Node {
     /// Rejects new requests from now on, because the server is shutting down.
     pub fn drain(&self) {
         self.parts.lifecycle.drain();
-        self.parts.journal.record_stop("it received a request to shut down");
+        self.parts.events.journal.record_stop("it received a request to shut down");
     }
 
     /// Returns whether [`Node::drain`] was called.
@@ -199,7 +141,7 @@ impl Node {
     /// Transfers leadership to another server, if this one leads and another can take over within
     /// `limit`.
     pub async fn hand_over(&self, limit: Duration) {
-        self.parts.leadership.hand_over(limit).await;
+        self.parts.consensus.leadership.hand_over(limit).await;
     }
 
     /// Transfers leadership, flushes the state and stops the node.
@@ -209,7 +151,7 @@ impl Node {
         if let Err(e) = self.parts.state.close().await {
             tracing::warn!(error = %e, "flush failed, the log will be replayed at the next start");
         }
-        let _ = tokio::time::timeout(SAVE_LIMIT, self.parts.event_file.save()).await;
+        let _ = tokio::time::timeout(SAVE_LIMIT, self.parts.events.file.save()).await;
         self.parts.lifecycle.stop();
         if let Err(e) = self.parts.core.raft.shutdown().await {
             tracing::warn!(error = %e, "Raft node did not stop cleanly");
@@ -240,7 +182,7 @@ impl Node {
         commands: impl Into<Arc<Vec<Command>>>,
         deadline: impl Into<Instant>,
     ) -> impl Future<Output = Result<Vec<Outcome>>> {
-        self.parts.proposer.propose_all(commands.into(), deadline.into())
+        self.parts.requests.proposer.propose_all(commands.into(), deadline.into())
     }
 
     /// Checks that this server is not shedding load. So a batch can be refused before it is parsed.
@@ -248,18 +190,18 @@ impl Node {
     /// # Errors
     /// `Overloaded`.
     pub fn check_wait(&self) -> Result<()> {
-        self.parts.proposer.check_wait()
+        self.parts.requests.proposer.check_wait()
     }
 
     /// Reports that a port had no room for a request. If waiting commands may have taken that room, this server
     /// begins to shed load. Otherwise it would close connections only to accept them again.
     pub fn note_full_port(&self) {
-        self.parts.proposer.shed_if_slow();
+        self.parts.requests.proposer.shed_if_slow();
     }
 
     /// Has the primary's [`ScriptRunner`] answer a request, with the errors of [`Self::propose`].
     pub fn run_script(&self, stamp: Stamp, body: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Outcome>> {
-        Box::pin(self.parts.scripts.run(stamp, body, deadline))
+        Box::pin(self.parts.requests.scripts.run(stamp, body, deadline))
     }
 
     /// All that is wrong with this server's health now.
@@ -277,7 +219,7 @@ impl Node {
     /// From now on, `runner` runs the scripts while this server leads; `None` turns them off. Only the first
     /// runner counts.
     pub fn set_script_runner(&self, runner: Option<Weak<dyn ScriptRunner>>) {
-        self.parts.scripts.set_runner(runner);
+        self.parts.requests.scripts.set_runner(runner);
     }
 
     /// Queues a command for this server's log, without waiting. It is never forwarded.
@@ -285,17 +227,18 @@ impl Node {
     /// # Errors
     /// When this server accepts no commands now. Nothing was applied.
     pub fn submit(&self, command: Command) -> Result<Submitted> {
-        self.parts.proposer.submit(command, None)
+        self.parts.requests.proposer.submit(command, None)
     }
 
     /// Waits for a turn at the proposer. Callers get their turns in order.
     pub fn turn(&self) -> impl Future<Output = Turn> + use<> {
-        Arc::clone(&self.parts.proposer).turn()
+        Arc::clone(&self.parts.requests.proposer).turn()
     }
 
     /// Returns the current uptime and downtime, as far as this server knows them as the primary.
     pub fn clocks(&self) -> PrimaryClocks {
-        let Parts { clock, core, .. } = &*self.parts;
+        let core = &self.parts.core;
+        let clock = &self.parts.requests.clock;
         let downtime = clock.downtime(core.term()).map_or(0, |downtime| downtime.clock.downtime);
         PrimaryClocks { uptime: clock.uptime.if_running(core.term()), downtime }
     }
@@ -307,7 +250,7 @@ impl Node {
     /// When the number is below a majority or above all voters, the cluster version is below 3, or
     /// too many requests are waiting.
     pub fn expect_copies(&self, voters: Option<usize>) -> Result<CopyWait> {
-        self.parts.copies.expect(voters)
+        self.parts.requests.copies.expect(voters)
     }
 
     /// Changes a setting of the cluster.
@@ -321,7 +264,7 @@ impl Node {
         let is_applied =
             self.await_entry_after(revision.saturating_sub(1), Instant::now() + ASK).await.is_ok();
         if !(is_applied && settings(&self.parts.state).is_ok_and(|now| now.revision < revision)) {
-            self.parts.journal.record_setting(revision, name, value);
+            self.parts.events.journal.record_setting(revision, name, value);
         }
         Ok(())
     }
@@ -367,7 +310,7 @@ impl Node {
 
     /// Returns the time since a primary has confirmed this server's state. `None` if none has since the start.
     pub fn state_age(&self) -> Option<Duration> {
-        self.parts.reader.state_age()
+        self.parts.requests.reader.state_age()
     }
 
     /// Waits until this server may answer a query at `level`.
@@ -379,7 +322,7 @@ impl Node {
         level: ReadLevel,
         deadline: impl Into<Instant>,
     ) -> impl Future<Output = Result<ReadPoint>> {
-        self.parts.reader.read_point(level, deadline.into())
+        self.parts.requests.reader.read_point(level, deadline.into())
     }
 
     /// Waits until this server has applied more than `revision`. A query calls this when it has found a
@@ -388,7 +331,7 @@ impl Node {
     /// # Errors
     /// When that does not happen before `deadline`.
     pub async fn await_entry_after(&self, revision: u64, deadline: impl Into<Instant>) -> Result<()> {
-        self.parts.reader.await_entry_after(revision, deadline.into()).await
+        self.parts.requests.reader.await_entry_after(revision, deadline.into()).await
     }
 
     /// Replaces the authority of a secured cluster, in two steps: the second one is `finish`. Only the
@@ -451,7 +394,7 @@ impl Node {
         request: MembersRequest,
         deadline: impl Into<Instant>,
     ) -> Result<MembersReply> {
-        self.parts.membership.change(request, deadline.into()).await
+        self.parts.members.membership.change(request, deadline.into()).await
     }
 
     /// Checks that this server serves clients. In passive mode it waits for an election, for at
@@ -461,17 +404,17 @@ impl Node {
     /// When clients must use another server. The error has the primary's URL if it is known.
     /// Nothing was applied.
     pub async fn check_serves(&self, limit: Duration) -> Result<()> {
-        self.parts.mode.check_serves(limit).await
+        self.parts.requests.mode.check_serves(limit).await
     }
 
     /// Like [`Self::check_serves`], without waiting.
     pub fn serves(&self) -> bool {
-        self.parts.mode.serves()
+        self.parts.requests.mode.serves()
     }
 
     /// Returns whether [`Self::check_serves`] and [`Self::await_primary`] would succeed at once.
     pub fn admits(&self) -> bool {
-        self.parts.mode.admits()
+        self.parts.requests.mode.admits()
     }
 
     /// Waits until there is a primary, for at most `limit`.
@@ -499,9 +442,11 @@ impl Node {
     /// # Errors
     /// If this server has failed.
     pub async fn succeed(&self, dead: NodeId, term: u64) -> Result<bool> {
-        let Some(transfer) = self.parts.succession.claim(dead, term).await else { return Ok(false) };
-        self.parts.elections.note_transfer(Handover::Death(dead), &transfer);
-        Ok(self.parts.follower.take_over(transfer.into()).await?.is_ok())
+        let Some(transfer) = self.parts.consensus.succession.claim(dead, term).await else {
+            return Ok(false);
+        };
+        self.parts.events.elections.note_transfer(Handover::Death(dead), &transfer);
+        Ok(self.parts.consensus.follower.take_over(transfer.into()).await?.is_ok())
     }
 
     /// Waits until this server leads in a term after `term`, and returns that term. The simulator
@@ -528,7 +473,7 @@ impl Node {
 
     /// Reads this server's wall clock.
     pub fn wall(&self) -> Millis {
-        self.parts.clock.wall()
+        self.parts.requests.clock.wall()
     }
 
     /// Checks a token that the state still has, and that `expires` at this logged time.
@@ -536,24 +481,24 @@ impl Node {
     /// # Errors
     /// If a wall clock has passed that time, and no majority of clocks contradicts it.
     pub fn check_token_expiry(&self, expires: Millis) -> Result<()> {
-        self.parts.reports.check_token_expiry(expires)
+        self.parts.peers.reports.check_token_expiry(expires)
     }
 
     /// On the primary: the time of day, without the errors that a single wall clock can have.
     pub fn cluster_time(&self) -> Option<Millis> {
-        let (logged, slew) = self.parts.clock.logged.current(self.leading_term()?)?;
+        let (logged, slew) = self.parts.requests.clock.logged.current(self.leading_term()?)?;
         Some(logged.saturating_sub(slew.lead(logged)))
     }
 
     /// On the primary: how far the logged time is ahead of a majority's wall clocks, if it is.
     pub fn logged_time_lead(&self) -> Option<Millis> {
-        let (logged, slew) = self.parts.clock.logged.current(self.leading_term()?)?;
+        let (logged, slew) = self.parts.requests.clock.logged.current(self.leading_term()?)?;
         Some(slew.lead(logged)).filter(|lead| *lead > 0)
     }
 
     /// Returns the wall clock itself, for code that must not keep the node alive.
     pub fn clock(&self) -> Arc<dyn Clock> {
-        Arc::clone(&self.parts.clock.clock)
+        Arc::clone(&self.parts.requests.clock.clock)
     }
 
     /// Returns the server's name.
@@ -588,12 +533,12 @@ impl Node {
 
     /// Returns why this server has fenced itself; `None` if it has not.
     pub fn fence(&self) -> Option<Fence> {
-        self.parts.fencing.marked()
+        self.parts.consensus.fencing.marked()
     }
 
     /// Returns whether the cluster is in passive mode, in which only the primary serves clients.
     pub fn is_passive(&self) -> bool {
-        self.parts.mode.is_passive()
+        self.parts.requests.mode.is_passive()
     }
 
     /// Returns whether a verified certificate is that of a member, as far as this server knows, or of an
@@ -620,7 +565,7 @@ impl Node {
     /// Returns the future voters of each change that this server has begun as the primary. One that
     /// fails after it has answered the primary's check no longer prevents the change.
     pub fn planned_voters(&self) -> Vec<BTreeSet<NodeId>> {
-        self.parts.membership.planned_voters()
+        self.parts.members.membership.planned_voters()
     }
 
     /// Returns the names of all members.

@@ -44,38 +44,39 @@ impl PeerHandler {
             standby::leave().await;
         }
         if !is_open_to_removed(&request) {
-            parts.joins.check_not_removed(from)?;
+            parts.members.joins.check_not_removed(from)?;
         }
         match request {
             Request::StreamAppend(_) => {
                 Err(NodeError::not_applied(Code::BadRequest, "entries must be sent as ordered requests"))
             }
             Request::Heartbeat(request) => {
-                parts.senders.check(from, &request.vote)?;
-                parts.follower.heartbeat(request).await.map(Reply::Heartbeat)
+                parts.peers.senders.check(from, &request.vote)?;
+                parts.consensus.follower.heartbeat(request).await.map(Reply::Heartbeat)
             }
             Request::Vote(request) => {
-                parts.senders.check(from, &request.vote)?;
-                parts.follower.vote(request).await.map(|reply| Reply::Vote(reply.into()))
+                parts.peers.senders.check(from, &request.vote)?;
+                parts.consensus.follower.vote(request).await.map(|reply| Reply::Vote(reply.into()))
             }
             Request::PreVote(request) => {
-                parts.senders.check(from, &request.vote)?;
-                parts.follower.pre_vote(request).await.map(|reply| Reply::Vote(reply.into()))
+                parts.peers.senders.check(from, &request.vote)?;
+                parts.consensus.follower.pre_vote(request).await.map(|reply| Reply::Vote(reply.into()))
             }
             Request::TransferLeader(request) => {
-                parts.senders.check(from, &request.from)?;
-                parts.elections.note_transfer(Handover::By(from), &request);
+                parts.peers.senders.check(from, &request.from)?;
+                parts.events.elections.note_transfer(Handover::By(from), &request);
                 parts
+                    .consensus
                     .follower
                     .take_over(request.into())
                     .await
                     .map(|reply| Reply::TransferLeader(reply.into()))
             }
-            Request::Candidacy => parts.succession.candidacy().await.map(Reply::Candidacy),
-            Request::Offer(bytes) => parts.follower.check_offer(bytes).map(|()| Reply::Offer),
+            Request::Candidacy => parts.consensus.succession.candidacy().await.map(Reply::Candidacy),
+            Request::Offer(bytes) => parts.consensus.follower.check_offer(bytes).map(|()| Reply::Offer),
             Request::Snapshot(chunk) => {
-                parts.senders.check_snapshot(from, &chunk.vote)?;
-                parts.follower.take_snapshot(chunk).await.map(Reply::Snapshot)
+                parts.peers.senders.check_snapshot(from, &chunk.vote)?;
+                parts.consensus.follower.take_snapshot(chunk).await.map(Reply::Snapshot)
             }
 
             Request::Propose(commands) => self.propose(from, commands).await,
@@ -90,32 +91,41 @@ impl PeerHandler {
             }
             Request::Script { stamp, body, .. } => {
                 self.check_serves(from)?;
-                parts.scripts.run_here(stamp, body).await.map(|outcome| Reply::Propose(vec![outcome]))
+                parts
+                    .requests
+                    .scripts
+                    .run_here(stamp, body)
+                    .await
+                    .map(|outcome| Reply::Propose(vec![outcome]))
             }
             Request::ReadIndex { lease } => {
                 self.check_serves(from)?;
-                parts.reader.read_index(lease, Instant::now() + LIMIT).await.map(Reply::from)
+                parts.requests.reader.read_index(lease, Instant::now() + LIMIT).await.map(Reply::from)
             }
             Request::Synced => {
                 self.check_serves(from)?;
-                parts.copies.synced_here().map(Reply::Synced).ok_or_else(|| parts.core.not_primary())
+                parts.requests.copies.synced_here().map(Reply::Synced).ok_or_else(|| parts.core.not_primary())
             }
             Request::Members(request) => {
                 self.check_serves(from)?;
-                parts.membership.change_here(&request).await.map(Reply::Members)
+                parts.members.membership.change_here(&request).await.map(Reply::Members)
             }
 
-            Request::Join(request) => match parts.core.is_leader() {
-                true => parts.joins.admit(request).await.map(Reply::Join),
-                false => self.pass_on(Request::Join(request)).await,
-            },
-            Request::JoinWithToken(request) => match parts.core.is_leader() {
-                true => {
-                    let (reply, issued) = parts.joins.admit_with_token(request).await?;
-                    Ok(Reply::JoinedWithToken(reply, issued))
+            Request::Join(request) => {
+                if parts.core.is_leader() {
+                    parts.members.joins.admit(request).await.map(Reply::Join)
+                } else {
+                    self.pass_on(Request::Join(request)).await
                 }
-                false => self.pass_on(Request::JoinWithToken(request)).await,
-            },
+            }
+            Request::JoinWithToken(request) => {
+                if parts.core.is_leader() {
+                    let (reply, issued) = parts.members.joins.admit_with_token(request).await?;
+                    Ok(Reply::JoinedWithToken(reply, issued))
+                } else {
+                    self.pass_on(Request::JoinWithToken(request)).await
+                }
+            }
             Request::Standing(nonce) => {
                 let offered = first_voters::offer(&parts.core, &parts.state, nonce).await;
                 Ok(Reply::Standing(Standing::Member(offered)))
@@ -124,18 +134,24 @@ impl PeerHandler {
                 node_id: parts.core.id,
                 voters: parts.core.voters(),
             })),
-            Request::Vacancy(nonce) => match parts.core.is_leader() {
-                true => first_voters::prove_vacancy(&parts.core, &parts.state, &parts.proposer, nonce)
-                    .await
-                    .map(Reply::Vacancy),
-                false => self.pass_on(Request::Vacancy(nonce)).await,
-            },
+            Request::Vacancy(nonce) => {
+                if parts.core.is_leader() {
+                    first_voters::prove_vacancy(&parts.core, &parts.state, &parts.requests.proposer, nonce)
+                        .await
+                        .map(Reply::Vacancy)
+                } else {
+                    self.pass_on(Request::Vacancy(nonce)).await
+                }
+            }
             Request::ClusterId => Ok(Reply::ClusterId(parts.lanes.cluster())),
             Request::UseKeys(keys) => parts.ca_rotation.take(from, keys).await.map(|()| Reply::KeysUsed),
-            Request::Announce { node_id, info } => match parts.core.is_leader() {
-                true => parts.joins.announced(node_id, info).await.map(|()| Reply::Announced),
-                false => self.pass_on(Request::Announce { node_id, info }).await,
-            },
+            Request::Announce { node_id, info } => {
+                if parts.core.is_leader() {
+                    parts.members.joins.announced(node_id, info).await.map(|()| Reply::Announced)
+                } else {
+                    self.pass_on(Request::Announce { node_id, info }).await
+                }
+            }
             Request::StillMember { node_id, ref info, membership, listed_in, boot_id } => {
                 if let Some(boot_id) = boot_id
                     && let Some(original) =
@@ -148,7 +164,7 @@ impl PeerHandler {
                     return self.pass_on(request).await;
                 }
                 let sender = Found { node_id, info: info.clone(), listed_in };
-                parts.joins.still_member(sender, membership).await.map(Reply::StillMember)
+                parts.members.joins.still_member(sender, membership).await.map(Reply::StillMember)
             }
             Request::Removed => {
                 // This message proves nothing. It only makes this server ask whether it is still a
@@ -156,44 +172,44 @@ impl PeerHandler {
                 parts.core.hear(false);
                 Ok(Reply::Removed)
             }
-            Request::Meet(search) => parts.search.met(from, &search).await,
+            Request::Meet(search) => parts.peers.search.met(from, &search).await,
 
             Request::State(chunk) => {
-                parts.senders.check_snapshot(from, &chunk.vote)?;
-                parts.checkpoints.take_state(chunk).await.map(Reply::Snapshot)
+                parts.peers.senders.check_snapshot(from, &chunk.vote)?;
+                parts.maintenance.checkpoints.take_state(chunk).await.map(Reply::Snapshot)
             }
             Request::SendState { above } => {
-                parts.checkpoints.send_state(from, above).await.map(|()| Reply::StateSent)
+                parts.maintenance.checkpoints.send_state(from, above).await.map(|()| Reply::StateSent)
             }
             Request::Fence(evidence) => {
-                parts.fencing.fence_on_report(from, evidence).await.map(|()| Reply::Fenced)
+                parts.consensus.fencing.fence_on_report(from, evidence).await.map(|()| Reply::Fenced)
             }
             Request::LostEntries(evidence) => {
-                parts.fencing.lost_entries(from, evidence).await.map(|()| Reply::Fenced)
+                parts.consensus.fencing.lost_entries(from, evidence).await.map(|()| Reply::Fenced)
             }
             Request::Reversions => {
                 self.check_leads()?;
-                Ok(Reply::Reversions(parts.fencing.own_reversions()))
+                Ok(Reply::Reversions(parts.consensus.fencing.own_reversions()))
             }
 
             Request::Status => self.node.status().map(|status| Reply::Status(Box::new(status))),
             Request::WhyNotReady => Ok(Reply::WhyNotReady(self.node.check_ready().err().map(|e| e.detail))),
-            Request::Health => Ok(Reply::Health(Box::new(parts.reports.own()))),
-            Request::Flushes => Ok(Reply::Flushes(parts.flush_turns.is_busy())),
+            Request::Health => Ok(Reply::Health(Box::new(parts.peers.reports.own()))),
+            Request::Flushes => Ok(Reply::Flushes(parts.maintenance.flush_turns.is_busy())),
             Request::DataHash => {
                 Ok(Reply::DataHash(super::maintenance::refusal_texts::own_hash(&parts.state)))
             }
-            Request::Events(cursor) => Ok(Reply::Events(parts.journal.page_for_peer(cursor).await)),
+            Request::Events(cursor) => Ok(Reply::Events(parts.events.journal.page_for_peer(cursor).await)),
             Request::Cursor(cursor) => {
-                Ok(Reply::Cursor(parts.cursors.get().and_then(|table| table.key(cursor))))
+                Ok(Reply::Cursor(parts.server.cursors.get().and_then(|table| table.key(cursor))))
             }
             Request::ReadProbe(location, id) => {
                 Ok(Reply::ReadProbe(self.node.read_probe(&location, id).await))
             }
             Request::Room => Ok(Reply::Room(self.node.room())),
             Request::Build => Ok(Reply::Build(self.node.build())),
-            Request::Superseded { by } => parts.fencing.superseded(from, by).await,
-            Request::Clock => Ok(Reply::Clock(parts.clock.wall())),
+            Request::Superseded { by } => parts.consensus.fencing.superseded(from, by).await,
+            Request::Clock => Ok(Reply::Clock(parts.requests.clock.wall())),
             Request::Retired1
             | Request::Retired2
             | Request::Retired3
@@ -210,7 +226,7 @@ impl PeerHandler {
     async fn propose(&self, from: NodeId, commands: Vec<Command>) -> Result<Reply> {
         self.check_serves(from)?;
         let deadline = Instant::now() + LIMIT;
-        self.node.parts.proposer.propose_forwarded(commands, deadline).await.map(Reply::Propose)
+        self.node.parts.requests.proposer.propose_forwarded(commands, deadline).await.map(Reply::Propose)
     }
 
     /// Fails if this server is not the primary, or if `from` is not a member. A primary knows all
@@ -303,11 +319,11 @@ impl Handler for PeerHandler {
     }
 
     fn check_append(&self, from: NodeId, append: &Append) -> Result<()> {
-        self.node.parts.senders.check(from, &append.vote)?;
-        self.node.parts.follower.check_entries(append)
+        self.node.parts.peers.senders.check(from, &append.vote)?;
+        self.node.parts.consensus.follower.check_entries(append)
     }
 
     fn append(&self, appends: BoxStream<'static, Append>) -> BoxStream<'_, Result<AppendReply>> {
-        self.node.parts.follower.append(appends)
+        self.node.parts.consensus.follower.append(appends)
     }
 }

@@ -1,6 +1,7 @@
 //! One connection of the requesting side. It has no task: its owner queues requests, and calls
 //! [`Connection::advance`] to write them and to read the replies.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use super::frame::{Frame, FrameReader, FrameWriter, Kind, Route};
 use super::{Dial, Stream};
 use crate::error::NodeError;
-use crate::message::{Hello, Reply, Request, decode_answer};
+use crate::message::{Hello, Incompatible, Reply, Request, decode_answer};
 
 /// The id of the first request on each connection, [`Request::Hello`]. Nobody waits for its reply.
 const HELLO: u64 = 0;
@@ -45,6 +46,31 @@ pub enum CallError {
     /// The peer answered with an error.
     #[error("{0}")]
     Peer(#[from] NodeError),
+}
+
+/// Why a request did not get the reply that belongs to it.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum AskError {
+    /// There was no reply, or an error.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The reply belongs to another kind of request.
+    #[error("{peer} sent a reply of the wrong type")]
+    WrongReply {
+        /// The peer's address.
+        peer: String,
+    },
+}
+
+/// Why a connection is no longer usable.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Broken {
+    #[error("closed by the peer")]
+    Closed,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Incompatible(#[from] Incompatible),
 }
 
 impl CallError {
@@ -105,27 +131,27 @@ pub(super) struct Connection {
 impl Connection {
     /// Writes and reads until all queued requests are written, or a reply has arrived. Cancelling it
     /// loses nothing.
-    ///
-    /// # Errors
-    /// Why the connection is no longer usable.
-    pub(super) async fn advance(&mut self) -> Result<Option<Frame>, String> {
+    pub(super) async fn advance(&mut self) -> Result<Option<Frame>, Broken> {
         let read = tokio::select! {
             biased;
             written = self.writer.flush(), if !self.writer.is_empty() => written.map(|()| None),
             frame = self.reader.next() => match frame {
-                Ok(None) => return Err("closed by the peer".to_owned()),
+                Ok(None) => return Err(Broken::Closed),
                 frame => frame,
             },
         };
-        match read.map_err(|e| e.to_string())? {
-            Some(frame) if frame.id == HELLO => check_hello(&frame).map(|()| None),
+        match read? {
+            Some(frame) if frame.id == HELLO => {
+                check_hello(&frame)?;
+                Ok(None)
+            }
             reply => Ok(reply),
         }
     }
 }
 
 /// Any other reply comes from a server that refuses the other requests as well.
-fn check_hello(frame: &Frame) -> Result<(), String> {
+fn check_hello(frame: &Frame) -> Result<(), Incompatible> {
     match codec::decode::<Result<Reply, NodeError>>(&frame.content) {
         Ok(Ok(Reply::Hello(peer))) => peer.check(),
         _ => Ok(()),

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::Dial;
-pub use super::connection::CallError;
+pub use super::connection::{AskError, CallError};
 use super::connection::{Connection, Endpoint};
 use super::frame::{Frame, Kind, Route};
 use crate::error::Code;
@@ -230,7 +230,7 @@ impl Worker {
                 advanced = connection.advance() => match advanced {
                     Ok(Some(reply)) => self.deliver(reply),
                     Ok(None) => {}
-                    Err(cause) => return cause,
+                    Err(cause) => return cause.to_string(),
                 },
                 () = &mut quiet, if !self.waiting.is_empty() => {
                     quiet.reset(Instant::now() + QUIET);

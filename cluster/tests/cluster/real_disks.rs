@@ -68,9 +68,10 @@ fn on_disk<T>(
         std::thread::sleep(Duration::from_millis(5));
     }
     // rustix calls the kernel directly, so this does not recurse.
-    let done = match concerned && covers(&BROKEN, &file) {
-        true => Err(EIO),
-        false => work(unsafe { BorrowedFd::borrow_raw(fd) }).map_err(|e| e.raw_os_error()),
+    let done = if concerned && covers(&BROKEN, &file) {
+        Err(EIO)
+    } else {
+        work(unsafe { BorrowedFd::borrow_raw(fd) }).map_err(|e| e.raw_os_error())
     };
     done.map_err(|error| unsafe { *__errno_location() = error }).ok()
 }

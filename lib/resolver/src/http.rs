@@ -79,7 +79,7 @@ impl Pools {
         })
     }
 
-    /// Limits the time for a connection. A server's limit doubles after each time-out. It returns to
+    /// Limits the time for a connection. A server's limit doubles after each timeout. It returns to
     /// `first` if the server later responds quickly, because it was only down.
     #[must_use]
     pub fn with_growing_limit(self, first: Duration) -> Self {

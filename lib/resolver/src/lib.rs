@@ -35,7 +35,7 @@ pub const UNRESOLVED: &str = "cannot resolve";
 
 /// How long callers wait for the first look-up of a name, from its start.
 const FIRST_WAIT: Duration = Duration::from_secs(30);
-/// The same for later look-ups. It is well below an election time-out.
+/// The same for later look-ups. It is well below an election timeout.
 const LATER_WAIT: Duration = Duration::from_millis(50);
 /// [`Resolver::resolve`] reuses a result for this time, because callers retry a dead host much faster.
 const REUSE: Duration = Duration::from_secs(1);

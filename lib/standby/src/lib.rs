@@ -1,8 +1,8 @@
-//! A thread that keeps Raft running while a server's own runtime, its *home*, is blocked.
+//! A thread that keeps Raft running while a server's main runtime is blocked.
 //!
 //! Raft, apply and most requests share one thread, because waking another one costs more than a
 //! command. Any of them may block it: with a long command, a disk read or the state's lock. So the
-//! tasks behind heartbeats, votes and probes are *covered*. They run at home while a timer there
+//! tasks behind heartbeats, votes and probes are *covered*. They run on the main thread while a timer there
 //! fires on time, the *pulse*, and otherwise on the standby thread.
 //!
 //! Rules for a covered task:
@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use self::task::Task;
 pub use self::time::{Elapsed, Sleep, Timeout, sleep, sleep_until, timeout};
 
-/// The tasks return home after this many pulses on time. One long request often follows another.
+/// The tasks return to the main thread after this many pulses on time. One long request often follows another.
 const CALM_PULSES: u32 = 8;
 
 /// The result of a task. It is an error if the task has panicked, or its runtime has shut down.
@@ -46,7 +46,7 @@ pub type JoinHandle<T> = oneshot::Receiver<T>;
 /// Where a covered task runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Side {
-    Home,
+    Main,
     Standby,
 }
 
@@ -66,7 +66,7 @@ tokio::task_local! {
 pub struct Standby(Option<Arc<Shared>>);
 
 struct Shared {
-    home: Handle,
+    main: Handle,
     standby: Handle,
     last_pulse: Mutex<Instant>,
     has_taken_over: AtomicBool,
@@ -76,13 +76,13 @@ struct Shared {
 }
 
 impl Standby {
-    /// Starts the thread, with the current runtime as the home. It takes over when the last pulse is
+    /// Starts the thread, with the current runtime as the main one. It takes over when the last pulse is
     /// two `period`s old.
     ///
     /// # Errors
     /// If the system refuses the thread or its runtime.
     pub async fn start(period: Duration) -> io::Result<Self> {
-        let (home, (started, start)) = (Handle::current(), oneshot::channel());
+        let (main, (started, start)) = (Handle::current(), oneshot::channel());
         std::thread::Builder::new().name("standby".to_owned()).spawn(move || {
             let runtime = match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime,
@@ -90,7 +90,7 @@ impl Standby {
             };
             let (standby, last_pulse) = (runtime.handle().clone(), Mutex::new(Instant::now()));
             let (has_taken_over, tasks, next_id) = Default::default();
-            let shared = Arc::new(Shared { home, standby, last_pulse, has_taken_over, tasks, next_id });
+            let shared = Arc::new(Shared { main, standby, last_pulse, has_taken_over, tasks, next_id });
             let watched = Arc::downgrade(&shared);
             drop(started.send(Ok(shared)));
             runtime.block_on(watch(watched, period));
@@ -119,13 +119,13 @@ impl Standby {
 
 /// Spawns a task. It is covered if the caller is, or has entered a [`Standby`].
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    // Tokio's handle would deliver the result only when the home runs again.
+    // Tokio's handle would deliver the result only when the main thread runs again.
     let (done, result) = oneshot::channel();
     spawn_abortable(task.map(|output| drop(done.send(output))));
     result
 }
 
-/// Like [`spawn`], for a task without a result. An abort takes effect when the home runs.
+/// Like [`spawn`], for a task without a result. An abort takes effect when the main thread runs.
 pub fn spawn_abortable(task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
     spawn_boxed(Box::pin(task))
 }
@@ -152,7 +152,7 @@ pub fn is_here() -> bool {
     SCOPE.try_with(|scope| matches!(scope, Scope::Task(_, Side::Standby))).unwrap_or(false)
 }
 
-/// Ends the cover of the current task for good, and waits until it runs at home. It may then block.
+/// Ends the cover of the current task for good, and waits until it runs on the main thread. It may then block.
 pub fn leave() -> impl Future<Output = ()> {
     poll_fn(|context| {
         let side = SCOPE.try_with(|scope| match scope {
@@ -160,7 +160,7 @@ pub fn leave() -> impl Future<Output = ()> {
                 task.leave();
                 *side
             }
-            Scope::Entered(_) => Side::Home,
+            Scope::Entered(_) => Side::Main,
         });
         if !matches!(side, Ok(Side::Standby)) {
             return Poll::Ready(());
@@ -173,7 +173,7 @@ pub fn leave() -> impl Future<Output = ()> {
 
 impl Shared {
     fn side(&self) -> Side {
-        if self.has_taken_over.load(Ordering::SeqCst) { Side::Standby } else { Side::Home }
+        if self.has_taken_over.load(Ordering::SeqCst) { Side::Standby } else { Side::Main }
     }
 
     fn tasks(&self) -> Vec<Arc<Task>> {
@@ -189,7 +189,7 @@ impl Shared {
     }
 }
 
-/// Runs at home, and records that tasks run there.
+/// Runs on the main thread, and records that tasks run there.
 async fn pulse(shared: Weak<Shared>, period: Duration) {
     // With several workers, a task can wait behind a blocked one while this timer fires on another.
     let has_workers = Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread;
@@ -211,7 +211,7 @@ async fn watch(shared: Weak<Shared>, period: Duration) {
             last_stall = Instant::now();
             shared.move_to(Side::Standby);
         } else if last_stall.elapsed() >= CALM_PULSES * period {
-            shared.move_to(Side::Home);
+            shared.move_to(Side::Main);
         }
         drop(shared);
         tokio::time::sleep(patience.unwrap_or(period)).await;

@@ -32,7 +32,7 @@ struct Slot {
     /// The wakers of the drivers, by [`Side`].
     wakers: [Option<Waker>; 2],
     has_standby_driver: bool,
-    /// Whether the driver at home has not run since the last [`Task::ping`].
+    /// Whether the driver on the main thread has not run since the last [`Task::ping`].
     is_pinged: bool,
 }
 
@@ -54,7 +54,7 @@ impl Task {
         if task.shared.side() == Side::Standby {
             task.wake(Side::Standby);
         }
-        task.shared.home.spawn(HomeDriver(Arc::clone(&task)).run()).abort_handle()
+        task.shared.main.spawn(MainDriver(Arc::clone(&task)).run()).abort_handle()
     }
 
     /// Makes the driver on `side` run. That on the standby thread starts when it is first needed.
@@ -69,10 +69,10 @@ impl Task {
         }
     }
 
-    /// Wakes the driver at home. Returns whether it has run since the last call.
+    /// Wakes the driver on the main thread. Returns whether it has run since the last call.
     pub(super) fn ping(self: &Arc<Self>) -> bool {
         let has_run = !std::mem::replace(&mut self.slot.lock().is_pinged, true);
-        self.wake(Side::Home);
+        self.wake(Side::Main);
         has_run
     }
 
@@ -103,12 +103,12 @@ impl Task {
     /// Polls the future if it is the turn of `side`. Is ready when the cover has ended.
     fn poll(self: &Arc<Self>, side: Side, context: &mut Context<'_>) -> Poll<()> {
         let mut slot = self.slot.lock();
-        slot.is_pinged &= side != Side::Home;
+        slot.is_pinged &= side != Side::Main;
         slot.wakers[side as usize].get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
         let future = match slot.phase {
             Phase::Covered => slot.future.take_if(|_| self.shared.side() == side),
             // The standby thread is still in the poll in which the task has left.
-            Phase::Left if side == Side::Home && slot.future.is_none() => None,
+            Phase::Left if side == Side::Main && slot.future.is_none() => None,
             Phase::Left | Phase::Ended => return Poll::Ready(()),
         };
         drop(slot);
@@ -133,11 +133,11 @@ impl Task {
 }
 
 /// Owns the task: an abort, a panic or the end of the runtime drops the future.
-struct HomeDriver(Arc<Task>);
+struct MainDriver(Arc<Task>);
 
-impl HomeDriver {
+impl MainDriver {
     async fn run(self) {
-        poll_fn(|context| self.0.poll(Side::Home, context)).await;
+        poll_fn(|context| self.0.poll(Side::Main, context)).await;
         let uncovered = self.0.slot.lock().future.take();
         if let Some(future) = uncovered {
             future.await;
@@ -145,7 +145,7 @@ impl HomeDriver {
     }
 }
 
-impl Drop for HomeDriver {
+impl Drop for MainDriver {
     fn drop(&mut self) {
         self.0.end();
     }

@@ -1,4 +1,4 @@
-//! Covered tasks on real threads. A test blocks its home by waiting on a channel of `std`.
+//! Covered tasks on real threads. A test blocks the main thread by waiting on a channel of `std`.
 
 use std::sync::mpsc::channel;
 
@@ -23,7 +23,7 @@ async fn a_task_moves_with_its_timer_and_its_children_and_returns() {
     let task = cover(async move {
         until_on(Side::Standby).await;
         moved.send(spawn(async { is_covered() }).await).unwrap();
-        until_on(Side::Home).await;
+        until_on(Side::Main).await;
     })
     .await;
     tokio::task::yield_now().await;
@@ -32,7 +32,7 @@ async fn a_task_moves_with_its_timer_and_its_children_and_returns() {
 }
 
 #[tokio::test]
-async fn a_task_that_leaves_continues_at_home() {
+async fn a_task_that_leaves_continues_on_the_main_thread() {
     let (moved, moves) = channel();
     let task = cover(async move {
         moved.send(is_here()).unwrap();
@@ -70,7 +70,7 @@ async fn no_wake_up_is_lost_while_tasks_move() {
     let (_, done) = standby.enter(|| (spawn(sending), spawn(receiving)));
     std::thread::spawn(move || {
         let shared = standby.0.unwrap();
-        for side in [Side::Standby, Side::Home].into_iter().cycle().take(200) {
+        for side in [Side::Standby, Side::Main].into_iter().cycle().take(200) {
             shared.move_to(side);
             std::thread::sleep(Duration::from_micros(20));
         }

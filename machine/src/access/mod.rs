@@ -420,12 +420,11 @@ fn create(tables: &mut Tables<'_>, row: Row, at: &At) -> Result<bool, Refusal> {
     if let Some(id) = tables.get(&NAMES, &row.name) {
         // The reply to an earlier attempt may have been lost.
         let same = |old: Row| old.hash == row.hash && old.allow == row.allow;
-        return match tables.get(&PRINCIPALS, &id).is_some_and(same) {
-            true => Ok(false),
-            false => {
-                let text = format!("there is already a token {}: rotate or revoke it", row.name);
-                Err(Refusal::new("token_exists", text))
-            }
+        return if tables.get(&PRINCIPALS, &id).is_some_and(same) {
+            Ok(false)
+        } else {
+            let text = format!("there is already a token {}: rotate or revoke it", row.name);
+            Err(Refusal::new("token_exists", text))
         };
     }
     add(tables, Hash(row.hash), &Token::Caller(at.revision), row.expires, row.token_limit(at))?;

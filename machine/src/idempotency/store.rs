@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use super::{Found, Identity, SWEPT_BYTES, SWEPT_KEYS};
 use crate::delta::EncodedReply;
 
-/// So many entries keep a row of the queue within [`MAX_SHORT_VALUE`](crate::bounds::MAX_SHORT_VALUE).
+/// This many entries keep a row of the queue within [`MAX_SHORT_VALUE`](crate::bounds::MAX_SHORT_VALUE).
 const ENTRIES_PER_ROW: usize = 8;
 /// The [`footprint`](crate::bounds::footprint) of a key without its reply, rounded up.
 const KEY_BYTES: u64 = 192;
@@ -133,6 +133,7 @@ pub(super) fn put(
     }
 
     let mut entries = tables.get(&QUEUE, &totals.last).unwrap_or_default();
+    debug_assert!(entries.last().is_none_or(|last| last.stored <= now), "keys expire out of order");
     if entries.len() == ENTRIES_PER_ROW {
         entries.clear();
         totals.last += 1;

@@ -395,7 +395,7 @@ fn or_default<R: Default>(method: impl FnOnce() -> R) -> R {
 fn unit_variant<C: DeserializeOwned>(tagged: &str) -> Option<C> {
     let (name, rest) = tagged.trim_ascii().strip_prefix('{')?.split_once(':')?;
     let has_no_fields = rest.bytes().filter(|byte| !byte.is_ascii_whitespace()).eq(*b"{}}");
-    strict::from_text(name).ok().filter(|_| has_no_fields)
+    if has_no_fields { strict::from_text(name).ok() } else { None }
 }
 
 /// Decodes the query `name` with URL parameters.

@@ -76,9 +76,10 @@ impl<'de> VariantAccess<'de> for ParamsDeserializer<'de> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        match self.params.is_empty() {
-            true => Ok(()),
-            false => Err(serde::de::Error::custom("this query has no parameters")),
+        if self.params.is_empty() {
+            Ok(())
+        } else {
+            Err(serde::de::Error::custom("this query has no parameters"))
         }
     }
 

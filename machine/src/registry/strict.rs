@@ -253,9 +253,10 @@ struct Number<V> {
 
 impl<V> Number<V> {
     fn check<E: serde::de::Error>(&self, number: impl Into<i128>, shown: Unexpected<'_>) -> Result<(), E> {
-        match self.range.contains(&number.into()) {
-            true => Ok(()),
-            false => Err(E::invalid_value(shown, &&*number::expected(&self.range))),
+        if self.range.contains(&number.into()) {
+            Ok(())
+        } else {
+            Err(E::invalid_value(shown, &&*number::expected(&self.range)))
         }
     }
 }

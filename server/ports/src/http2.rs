@@ -38,10 +38,10 @@ use crate::response::{ConnectionClosed, TrackedBody};
 
 /// The first line of the preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
-/// If only a part of the preface has arrived, the pause before the next look. It doubles each time.
+/// If only a part of the preface has arrived, the pause before the next peek. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 /// How often to look for the rest of the preface: for about a second.
-const LOOKS: u32 = 10;
+const PEEKS: u32 = 10;
 /// Maximum number of requests in progress on one connection, for the first [`FIRST_CONNECTIONS`].
 const MAX_STREAMS: u32 = 1024;
 const FIRST_CONNECTIONS: usize = 128;
@@ -55,13 +55,13 @@ const SMALL: usize = 1 << 10;
 /// Waits for the first bytes of a connection, and returns whether they are HTTP/2.
 pub(crate) async fn begins(stream: &TcpStream) -> bool {
     let mut first = [0; PREFACE.len()];
-    for look in 0..LOOKS {
+    for peek in 0..PEEKS {
         // After an error, the HTTP/1.1 connection fails with the same error.
         let length = stream.peek(&mut first).await.unwrap_or(0);
         if length == PREFACE.len() || length == 0 || !PREFACE.starts_with(&first[..length]) {
             break;
         }
-        sleep(FIRST_PAUSE * 2_u32.pow(look)).await;
+        sleep(FIRST_PAUSE * 2_u32.pow(peek)).await;
     }
     first == PREFACE
 }

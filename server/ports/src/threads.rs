@@ -1,10 +1,10 @@
 //! Decides on which threads the connections of a process run.
 //!
-//! They begin *at home*, in the runtime that runs Raft and apply: waking another thread costs more
+//! They begin on the main thread, which runs Raft and apply: waking another thread costs more
 //! than a request. While the `Demand` is high, each connection moves *away* at its next poll, to
 //! a work-stealing pool. It returns in the same way. So a connection can change threads in the
 //! middle of a request. Its socket follows it (`transport::socket`). A connection that the
-//! [`standby`] thread covers stays at home, because queries can block the pool.
+//! [`standby`] thread covers stays on the main thread, because queries can block the pool.
 //!
 //! TLS handshakes have threads of their own. So strangers cannot delay heartbeats or requests with
 //! them.
@@ -29,12 +29,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use self::demand::{Demand, Meter, Size};
 use self::pool::Pool;
 
-/// Maximum number of threads, including the one at home.
+/// Maximum number of threads, including the main thread.
 pub const MAX: usize = 256;
 /// With this many handshakes in progress on their first thread, further ones go to a pool.
 const MANY_HANDSHAKES: usize = 16;
 
-/// The threads for connections and handshakes. By default, everything runs at home. Own threads
+/// The threads for connections and handshakes. By default, everything runs on the main thread. Own threads
 /// end when the last clone is dropped.
 #[derive(Debug, Clone, Default)]
 pub struct Threads(Arc<Shared>);
@@ -50,7 +50,7 @@ struct Shared {
 }
 
 impl Threads {
-    /// Connections use up to `count` threads, including the one at home. `count` is clamped to
+    /// Connections use up to `count` threads, including the main thread. `count` is clamped to
     /// 1 – [`MAX`]. Threads start when they are first needed.
     pub fn own(count: usize) -> Self {
         let count = count.clamp(1, MAX);
@@ -69,7 +69,7 @@ impl Threads {
         Self(Arc::new(Shared { clients, handshakes, ..Shared::default() }))
     }
 
-    /// Serves a connection in a new task. It has the caller's home, and is covered if the caller is.
+    /// Serves a connection in a new task. It has the caller's main thread, and is covered if the caller is.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         if matches!(self.0.clients, Pool::None) {
             return standby::spawn_abortable(connection);
@@ -111,13 +111,13 @@ async fn run_on<T: Send + 'static>(
 struct Connection {
     future: BoxFuture<'static, ()>,
     meter: Meter,
-    /// Whether it leaves its home when the demand is high. `None` until that first happens.
+    /// Whether it leaves the main thread when the demand is high. `None` until that first happens.
     moves: Option<bool>,
     shared: Arc<Shared>,
 }
 
 impl Connection {
-    /// The task at home. It waits while the connection is away, so aborting it always ends the
+    /// The task on the main thread. It waits while the connection is away, so aborting it always ends the
     /// connection.
     async fn serve(mut self) -> Option<()> {
         let shared = Arc::clone(&self.shared);

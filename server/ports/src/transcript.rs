@@ -109,7 +109,7 @@ impl Transcript {
             let kept = checkpoints.borrow_and_update().clone();
             kept.iter().filter(|at| at.number > printed).for_each(|at| self.checkpoint(&node, at));
             printed = kept.last().map_or(printed, |last| last.number);
-            if let Ok(Err(_)) = timeout(LOOK, checkpoints.changed()).await {
+            if let Ok(Err(_)) = timeout(POLL, checkpoints.changed()).await {
                 return;
             }
         }
@@ -163,7 +163,7 @@ fn shown(value: &Value, length: Option<u64>) -> String {
 const CLIENT_LIMIT: Duration = Duration::from_secs(2);
 
 /// How often [`Transcript::follow`] checks the role of the server.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 
 /// Maximum number of characters in a line. The rest is cut off.
 const LINE_MAX: usize = 1_000;

@@ -43,7 +43,7 @@ const ATTEMPTS: u32 = 32;
 /// The first write of a part of up to this many bytes gets only this long. Its connection may be dead, and the
 /// whole archive waits for it.
 const SMALL_PART: (usize, Duration) = (256 << 10, Duration::from_secs(30));
-/// Interval at which a lasting failure is reported.
+/// Interval at which a recurring failure is reported.
 const REPORT: Duration = Duration::from_secs(60);
 
 /// The time between two checks that the location still has the backup on which the archive rests.
@@ -194,7 +194,7 @@ impl Backups {
 
     /// The time since the archive last had every change; `None` without an archive.
     pub(crate) fn archive_age_ms(&self) -> Result<Option<u64>> {
-        let end = self.pipeline.look(|reader| reader.archive_end())?;
+        let end = self.pipeline.read_state(|reader| reader.archive_end())?;
         Ok(end.map(|end| self.node.wall().abs_diff(end.time)))
     }
 
@@ -237,7 +237,10 @@ impl Backups {
         loop {
             let (to, end) = self.archive_position()?;
             let earlier = slot.take();
-            let Some(to) = to.filter(|_| self.may_write()) else { return Ok(()) };
+            let Some(to) = to else { return Ok(()) };
+            if !self.may_write() {
+                return Ok(());
+            }
             let Some(end) = end else { return self.skip(None).await };
             let is_new_primary = earlier.is_none();
             let pending = match earlier.filter(|earlier| earlier.to == to) {
@@ -332,12 +335,13 @@ impl Backups {
 
     /// The location of the archive, and its end.
     fn archive_position(&self) -> Result<(Option<String>, Option<End>)> {
-        Ok(self.pipeline.look(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))?)
+        Ok(self.pipeline.read_state(|reader| Ok((reader.archive_destination()?, reader.archive_end()?)))?)
     }
 
     /// Parts without a backup are useless, and would keep a restore from taking the predecessor's backups.
     fn has_backup_in(&self, to: &str, end: End) -> Result<bool> {
-        let (last, run) = self.pipeline.look(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
+        let (last, run) =
+            self.pipeline.read_state(|reader| Ok((reader.last_backup()?, reader.backup_run()?)))?;
         // The parts continue a requested backup only if it is not older than their beginning.
         let is_base = |last: Record| last.to == to && (last.run.is_some() || last.revision >= end.revision);
         Ok(run.is_done && run.to == to || last.is_some_and(is_base))

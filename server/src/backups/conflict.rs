@@ -48,7 +48,7 @@ impl Backups {
             return Err(self.conflict(location, end));
         }
         self.check_history(location, line.scheduled_end()).await?;
-        let own = self.pipeline.look(|reader| reader.last_backup())?.map(|last| last.time);
+        let own = self.pipeline.read_state(|reader| reader.last_backup())?.map(|last| last.time);
         if let Some((_, error)) = line.unread_end().filter(|(time, _)| Some(*time) != own) {
             return Err(Error::Conflict(format!(
                 "the newest backup may be further than this cluster, and cannot be read: {error}. If it stays \
@@ -68,7 +68,7 @@ impl Backups {
     /// Whether the line lies beyond this cluster, or has an object that once did.
     pub(super) async fn has_foreign_object(&self, line: &Line) -> Result<bool> {
         let _alone = self.noting.lock().await;
-        let shared = self.pipeline.look(|reader| reader.settings())?.backup_conflicts();
+        let shared = self.pipeline.read_state(|reader| reader.settings())?.backup_conflicts();
         let state = self.node.state();
         // Release 0.5.0 has noted them in a file until `finalize`.
         let path = state.dir().join(NODE).join(BACKUP_CONFLICT);
@@ -110,7 +110,7 @@ impl Backups {
     /// unseen. A scheduled backup would show the contradiction, but a requested one has no number.
     async fn has_foreign_run(&self, line: &Line) -> Result<bool> {
         let newest = line.backups.iter().filter_map(|backup| backup.manifest().run).max();
-        let is_unknown = || self.pipeline.look(|reader| Ok(newest > Some(reader.backup_run()?.number)));
+        let is_unknown = || self.pipeline.read_state(|reader| Ok(newest > Some(reader.backup_run()?.number)));
         self.holds_for_cluster(|| Ok(is_unknown()?)).await
     }
 
@@ -122,7 +122,7 @@ impl Backups {
     }
 
     fn lags(&self, revision: u64) -> Result<bool> {
-        Ok(self.pipeline.look(|reader| Ok(revision > reader.revision()))?)
+        Ok(self.pipeline.read_state(|reader| Ok(revision > reader.revision()))?)
     }
 
     /// Says why this cluster cannot have written all objects of its `line`.

@@ -14,7 +14,7 @@ use super::{Backups, STEP_LIMIT, limited, list};
 
 impl Backups {
     pub(crate) fn provenance(&self) -> Result<Provenance> {
-        Ok(self.pipeline.look(|reader| reader.provenance())?)
+        Ok(self.pipeline.read_state(|reader| reader.provenance())?)
     }
 
     /// The setting `replaces` can only repeat the consent that has created this cluster. A copy that release 0.6.0
@@ -38,7 +38,7 @@ impl Backups {
     /// Returns `None` if the cluster was restored from a snapshot file, which names no cluster.
     pub(super) fn ancestry(&self) -> Result<Option<Ancestry>> {
         let copy_of = self.provenance()?.copy_of().map(|original| original.cluster_id.clone());
-        Ok(match self.pipeline.look(|reader| reader.predecessor())? {
+        Ok(match self.pipeline.read_state(|reader| reader.predecessor())? {
             None => Some(Ancestry::default()),
             Some(parent) => parent.cluster_id.map(|cluster_id| Ancestry {
                 parent: Some(Position { cluster_id, revision: parent.revision }),
@@ -56,11 +56,10 @@ impl Backups {
         if original.locations.iter().any(|text| location.is_named_by(text))
             || list(location, Depth::Recent).await?.line(id).is_some()
         {
-            let way_out = match original.is_cloned {
-                true => String::new(),
-                false => {
-                    format!(". If that cluster is lost: `quorate cluster set replaces {id} --timeout 30s`")
-                }
+            let way_out = if original.is_cloned {
+                String::new()
+            } else {
+                format!(". If that cluster is lost: `quorate cluster set replaces {id} --timeout 30s`")
             };
             return Err(Error::Conflict(format!(
                 "{location} belongs to cluster {id}, of which this cluster is a copy. Choose another location{way_out}"
@@ -124,7 +123,10 @@ impl Backups {
         let provenance = self.provenance()?;
         let fork = provenance.fork.as_ref();
         let is_successor = fork.is_none_or(|fork| fork.role == Role::Successor) || provenance.is_confirmed();
-        let Some(parent) = ancestry.parent.clone().filter(|_| is_successor) else { return Ok(None) };
+        if !is_successor {
+            return Ok(None);
+        }
+        let Some(parent) = ancestry.parent.clone() else { return Ok(None) };
         match location.takeover(cluster_id).await {
             Ok(None) => {}
             Err(error) if !error.is_in_cold_storage() => return Err(Error::Location(error)),

@@ -40,9 +40,10 @@ impl Backups {
     /// How much of a location a check must list. A restore lists all of it, so an old conflict blocks it too.
     /// But a new conflict is always among the recent objects.
     pub(super) fn depth_for(&self, location: &Location) -> Depth {
-        match self.location_status.borrow().cleared == Some(location.to_string()) {
-            true => Depth::Recent,
-            false => Depth::All,
+        if self.location_status.borrow().cleared == Some(location.to_string()) {
+            Depth::Recent
+        } else {
+            Depth::All
         }
     }
 
@@ -51,7 +52,7 @@ impl Backups {
         let LocationStatus { error, restorable_ms, .. } = self.last_location_status();
         let Some(time) = restorable_ms else { return Ok(None) };
         // An intact archive has grown since the check.
-        let archived = self.archive_age_ms()?.filter(|_| error.is_none() && time > 0);
+        let archived = if error.is_none() && time > 0 { self.archive_age_ms()? } else { None };
         Ok(Some(archived.unwrap_or_else(|| self.node.wall().abs_diff(time))))
     }
 
@@ -61,8 +62,10 @@ impl Backups {
         let mut due = Instant::now();
         loop {
             sleep(POLL).await;
-            let inputs =
-                self.pipeline.look(|reader| Ok((reader.settings()?.revision, reader.last_backup()?))).ok();
+            let inputs = self
+                .pipeline
+                .read_state(|reader| Ok((reader.settings()?.revision, reader.last_backup()?)))
+                .ok();
             if self.node.ready() && (inputs != checked || Instant::now() >= due) {
                 let status = self.check_within(PERIOD, &mut cache).await;
                 self.gap_after.send_replace(status.gap_after);
@@ -95,11 +98,12 @@ impl Backups {
     async fn judge(&self, limit: Duration, cache: &mut ManifestCache) -> Result<LocationStatus> {
         let scheduled = self.schedule()?.map(|schedule| schedule.to);
         // A witness writes no backups, but as an empty peer it must read them.
-        let from = self.restore_from.as_ref().or(scheduled.as_ref().filter(|_| !self.node.is_witness()));
+        let own = if self.node.is_witness() { None } else { scheduled.as_ref() };
+        let from = self.restore_from.as_ref().or(own);
         let Some(from) = from else { return Ok(LocationStatus::default()) };
         let location = self.open(from).await?;
         let expected = self.backed_up_revision()?;
-        let run = self.pipeline.look(|reader| reader.backup_run())?;
+        let run = self.pipeline.read_state(|reader| reader.backup_run())?;
         let reading = location.listing_with(self.depth_for(&location), cache);
         let listing = match limited(limit, &location, reading).await? {
             // Peers wait for a missing directory, but the schedule creates it.
@@ -114,9 +118,10 @@ impl Backups {
         if let Some(own) = own
             && is_destination
         {
-            let checked = match self.has_foreign_object(own).await? {
-                true => Err(self.conflict(&location, own.end().revision)),
-                false => self.check_history(&location, own.scheduled_end()).await,
+            let checked = if self.has_foreign_object(own).await? {
+                Err(self.conflict(&location, own.end().revision))
+            } else {
+                self.check_history(&location, own.scheduled_end()).await
             };
             if let Err(error) = checked {
                 return Ok(LocationStatus { has_rival: true, ..LocationStatus::failed(error.to_string()) });
@@ -167,12 +172,15 @@ impl Backups {
 
     /// The revision up to which the schedule has written everything; `None` before the first backup.
     pub(super) fn backed_up_revision(&self) -> Result<Option<u64>> {
-        Ok(self.pipeline.look(|reader| {
+        Ok(self.pipeline.read_state(|reader| {
             let Some(last) = reader.last_backup()? else { return Ok(None) };
             let run = reader.backup_run()?;
             // After a gap, the archive's end counts only when the next backup is done.
-            let archived =
-                reader.archive_end()?.filter(|_| run.is_done && run.begun > 0).map(|end| end.revision);
+            let archived = if run.is_done && run.begun > 0 {
+                reader.archive_end()?.map(|end| end.revision)
+            } else {
+                None
+            };
             // A requested backup may be anywhere.
             Ok(archived.max(last.run.map(|_| last.revision)).or((run.is_done || run.number > 1).then_some(0)))
         })?)

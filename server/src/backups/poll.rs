@@ -118,7 +118,7 @@ impl Backups {
     pub(crate) fn unconfirmed_restore(&self) -> Result<Option<String>> {
         let provenance = self.provenance()?;
         let has_rival = if self.must_fence() { !self.has_fenced() } else { self.check_owner().is_err() };
-        let rival = provenance.replaceable().filter(|_| has_rival && self.may_write());
+        let rival = if has_rival && self.may_write() { provenance.replaceable() } else { None };
         Ok(provenance.unconfirmed().or(rival).map(str::to_owned))
     }
 
@@ -133,7 +133,7 @@ impl Backups {
 
     /// Tells the servers that join later, because the original's locations may be gone by then.
     async fn finish_fencing(&self) -> Result<()> {
-        let version = self.pipeline.look(|reader| Ok(reader.versions().cluster))?;
+        let version = self.pipeline.read_state(|reader| Ok(reader.versions().cluster))?;
         if version >= VERSION_7 && self.may_write() && self.must_fence() && self.has_fenced() {
             self.node.set(FENCE_ORIGINAL, "done", deadline()).await?;
         }
@@ -146,7 +146,7 @@ impl Backups {
         if !self.node.ready()
             && (last.is_some()
                 || !self.node.is_voter()
-                || self.pipeline.look(|reader| Ok(reader.revision()))? == 0)
+                || self.pipeline.read_state(|reader| Ok(reader.revision()))? == 0)
         {
             return Ok(last);
         }

@@ -21,7 +21,7 @@ impl Backups {
         if let Some(cause) = self.contradiction(line).await? {
             return Err(Error::Location(destination.explain(cause)));
         }
-        let has_failed = !self.pipeline.look(|reader| reader.backup_run())?.is_done;
+        let has_failed = !self.pipeline.read_state(|reader| reader.backup_run())?.is_done;
         if has_failed && line.backups.iter().any(|backup| backup.manifest().run >= Some(own)) {
             // An exact copy may have written it.
             return Ok(());
@@ -32,7 +32,7 @@ impl Backups {
         }));
         let Some(newest) = scheduled.iter().map(|(run, ..)| *run).max() else { return Ok(()) };
         let times = scheduled.iter().map(|(run, manifest, _)| (*run, manifest.time_ms)).collect();
-        let runs = match self.pipeline.look(|reader| reader.archive_destination())? {
+        let runs = match self.pipeline.read_state(|reader| reader.archive_destination())? {
             Some(_) => schedule.keep.select_for_archive(times),
             None => schedule.keep.select(times),
         };
@@ -68,7 +68,7 @@ impl Backups {
         let oldest = kept.iter().map(|(_, manifest, _)| manifest.revision).min();
         // The writer of a part after the archive's end has yet to read it back.
         let recorded =
-            self.pipeline.look(|reader| reader.archive_end())?.map_or(u64::MAX, |end| end.revision);
+            self.pipeline.read_state(|reader| reader.archive_end())?.map_or(u64::MAX, |end| end.revision);
         let through = oldest.unwrap_or(0).min(recorded);
         let parts = Archive::new(destination, cluster_id).prune(through).await?;
         if parts > 0 {

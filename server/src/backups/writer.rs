@@ -22,7 +22,7 @@ impl Backups {
         if let Some(term) =
             self.node.leading_term().filter(|term| *term != self.writer_term.load(Ordering::Relaxed))
             && self.schedule()?.is_some()
-            && self.pipeline.look(|reader| Ok(reader.versions().are_served()))?
+            && self.pipeline.read_state(|reader| Ok(reader.versions().are_served()))?
         {
             self.node
                 .run_system(&SystemCommand::BeginWriterTerm { token: rand::random() }, deadline())
@@ -33,13 +33,13 @@ impl Backups {
     }
 
     pub(super) fn current_writer_term(&self) -> Result<Option<WriterTerm>> {
-        let terms = self.pipeline.look(|reader| reader.writer_terms())?;
+        let terms = self.pipeline.read_state(|reader| reader.writer_terms())?;
         Ok(terms.last().map(|&(token, begun)| WriterTerm { token, begun }))
     }
 
     fn history(&self, location: &Location) -> Result<History> {
         let (terms, last) =
-            self.pipeline.look(|reader| Ok((reader.writer_terms()?, reader.last_backup()?)))?;
+            self.pipeline.read_state(|reader| Ok((reader.writer_terms()?, reader.last_backup()?)))?;
         let has_written = last.is_some_and(|last| last.run.is_some() && location.is_named_by(&last.to));
         Ok(History {
             is_truncated: terms.len() == MAX_WRITER_TERMS,

@@ -397,19 +397,19 @@ pub(super) async fn settings(State(app): Shared, Extension(caller): Extension<Ca
 /// The setting that preserves the retention of the schedule. Otherwise, a schedule that is turned off and on
 /// would get the default, and delete backups.
 fn kept_retention(app: &App) -> Result<Option<(String, String)>, ErrorResponse> {
-    let schedule = app.pipeline.look(|reader| reader.settings())?.backup_schedule();
+    let schedule = app.pipeline.read_state(|reader| reader.settings())?.backup_schedule();
     Ok(schedule.map(|schedule| (BACKUP_KEEP.to_owned(), schedule.keep.to_string())))
 }
 
 /// A schedule gets an archive, unless it continues one whose archive was turned off.
 async fn gets_archive(app: &App) -> Result<bool, ErrorResponse> {
     app.node.read_point(ReadLevel::Linearizable, deadline()).await?;
-    let settings = app.pipeline.look(|reader| reader.settings())?;
+    let settings = app.pipeline.read_state(|reader| reader.settings())?;
     Ok(settings.backup_schedule().is_none() || !settings.values.contains_key(BACKUP_CONTINUOUS))
 }
 
 fn check_version(app: &App, settings: &[(String, String)]) -> Result<(), ErrorResponse> {
-    let version = app.pipeline.look(|reader| Ok(reader.versions().cluster))?;
+    let version = app.pipeline.read_state(|reader| Ok(reader.versions().cluster))?;
     settings
         .iter()
         .try_for_each(|(name, _)| Settings::check_version(name, version))
@@ -423,8 +423,8 @@ pub(super) async fn snapshot(State(app): Shared, body: Body) -> Answer {
     let (path, meta) = snapshot_file(&app.node).await?;
     let (fs, file) = (Arc::clone(app.node.state().fs()), path.clone());
     // Return an absolute path, because the client may have another working directory.
-    let look = move || Ok((fs.canonicalize(&file)?, fs.metadata(&file)?.len));
-    let (path, bytes) = app.node.state().blocking().run(look).await.flatten().unwrap_or((path, 0));
+    let read = move || Ok((fs.canonicalize(&file)?, fs.metadata(&file)?.len));
+    let (path, bytes) = app.node.state().blocking().run(read).await.flatten().unwrap_or((path, 0));
     to_json(&Snapshot {
         server: app.node.name().to_owned(),
         file: path.display().to_string(),

@@ -180,10 +180,10 @@ fn add_state(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestErro
         memory.limit.unwrap_or(0),
     );
     let (version, sessions) =
-        pipeline.look(|reader| Ok((reader.versions().cluster, reader.session_count()?)))?;
+        pipeline.read_state(|reader| Ok((reader.versions().cluster, reader.session_count()?)))?;
     scrape.gauge("cluster_version", "The cluster version that was finalized", version);
     scrape.gauge("sessions", "Open sessions", sessions);
-    let (backup, schedule) = pipeline.look(|reader| {
+    let (backup, schedule) = pipeline.read_state(|reader| {
         Ok((reader.last_backup()?.unwrap_or_default(), reader.settings()?.backup_schedule()))
     })?;
     scrape.gauge(
@@ -207,7 +207,7 @@ fn add_state(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestErro
         "archive_age_seconds",
         "Time since the archive last had every change; 0 without an archive",
         pipeline
-            .look(|reader| reader.archive_end())?
+            .read_state(|reader| reader.archive_end())?
             .map_or(0, |end| pipeline.node().wall().abs_diff(end.time) / 1000),
     );
     Ok(())
@@ -235,7 +235,7 @@ fn add_restore(scrape: &mut Scrape, backups: &Backups) -> Result<(), ErrorRespon
 }
 
 async fn add_locks(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestError> {
-    let count = || pipeline.look(|reader| reader.view(Locks::NAME, census::leases_and_claims));
+    let count = || pipeline.read_state(|reader| reader.view(Locks::NAME, census::leases_and_claims));
     let mut holders = 0;
     // The first count reads the grants in small steps, and later writes keep it current. A cluster that
     // uses no locks is spared that work.

@@ -25,7 +25,7 @@ pub(super) async fn list(State(app): Shared) -> Answer {
 }
 
 pub(super) fn nodes(app: &App) -> Result<Nodes, ErrorResponse> {
-    let mut rows = app.pipeline.look(|reader| reader.detectors())?;
+    let mut rows = app.pipeline.read_state(|reader| reader.detectors())?;
     // Node ids grow, so the new replica of a wiped server replaces its old one here.
     let mut by_name = BTreeMap::new();
     for (node_id, info) in app.node.members() {
@@ -55,7 +55,7 @@ pub(super) async fn publish(State(app): Shared, body: Body) -> Answer {
     }
     // With an old membership, this server would delete the rows of new members.
     catch_up(&app.pipeline).await?;
-    let rows = app.pipeline.look(|reader| reader.detectors())?;
+    let rows = app.pipeline.read_state(|reader| reader.detectors())?;
     let (node_id, members) = (app.node.node_id(), app.node.members());
     let removed: Vec<u64> = rows.keys().copied().filter(|id| !members.contains_key(id)).collect();
     if rows.get(&node_id) != Some(&addresses) || !removed.is_empty() {

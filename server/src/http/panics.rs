@@ -15,7 +15,7 @@ use crate::pipeline::{Pipeline, RequestError};
 /// `GET /v1/cluster/panics`
 pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let records = app.pipeline.look_as(&caller, |reader, _| reader.panics())?;
+    let records = app.pipeline.read_state_as(&caller, |reader, _| reader.panics())?;
     let panics = records.iter().map(|record| {
         let Panic { during, revision, cause, script, .. } = record.last(app.node.state().registry());
         LastPanic { of: count_of(record), during, revision, cause: cause.to_string(), script }
@@ -25,7 +25,7 @@ pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller
 
 /// Each series exists before its first failure, so that an alert sees it rise.
 pub(super) fn add_metric(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestError> {
-    let records = pipeline.look(|reader| reader.panics())?;
+    let records = pipeline.read_state(|reader| reader.panics())?;
     let mut series = Vec::new();
     for service in pipeline.node().state().registry().iter().filter(|service| !service.is_built_in()) {
         for callback in Callback::TRIED {

@@ -122,8 +122,8 @@ impl Query<'_> {
         let Self { app, caller, service, name, fields, .. } = *self;
         let registry = app.node.state().registry();
         loop {
-            let look = || {
-                app.pipeline.look_as(caller, |machine, user| {
+            let run = || {
+                app.pipeline.read_state_as(caller, |machine, user| {
                     let mut permitted = user.check_query(registry, service, name, fields);
                     if permitted.is_err()
                         && let Some(service) = registry.get(service)
@@ -140,8 +140,8 @@ impl Query<'_> {
                         .map(|()| (machine.revision(), machine.ask(service, name, fields, point.clocks))))
                 })
             };
-            let (revision, (answer, waits)) = match contain("a query", service, look) {
-                Ok(looked) => looked??,
+            let (revision, (answer, waits)) = match contain("a query", service, run) {
+                Ok(answered) => answered??,
                 Err(panicked) => return Ok((Err(as_refusal(&panicked)), None)),
             };
             if waits.uptime.is_none() || matches!(answer, Err(QueryError::Damage(_))) {

@@ -31,7 +31,7 @@ pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller
     let limit = limit.map_or(PAGE, |limit| (limit as usize).clamp(1, MAX_SESSIONS_PER_REQUEST));
     catch_up(&app.pipeline).await?;
     let owners = owner.map(|name| principals_called(&app, &name)).transpose()?;
-    let page = app.pipeline.look_as(&caller, |reader, _| {
+    let page = app.pipeline.read_state_as(&caller, |reader, _| {
         let mut page = SessionPage::default();
         let mut ids = reader.session_ids(owners.as_deref(), after.unwrap_or(0), limit + 1)?;
         if ids.len() > limit {
@@ -71,7 +71,7 @@ pub(super) async fn close(State(app): Shared, Extension(caller): Extension<Calle
         }
         CloseSessions::CloseAll { owner } => {
             let owners = principals_called(&app, &owner)?;
-            let (ids, held) = app.pipeline.look(|reader| {
+            let (ids, held) = app.pipeline.read_state(|reader| {
                 let held = reader.session_owners().into_iter().filter(|(id, _)| owners.contains(id));
                 let held: usize = held.map(|(_, sessions)| sessions).sum();
                 Ok((reader.session_ids(Some(&owners), 0, MAX_SESSIONS_PER_REQUEST)?, held))
@@ -118,7 +118,7 @@ fn check_open(app: &App, ids: &[u64]) -> Result<(), ErrorResponse> {
         return Err(ErrorResponse::bad_request(text));
     }
     for id in ids {
-        if app.pipeline.look(|reader| reader.session(*id))?.is_none() {
+        if app.pipeline.read_state(|reader| reader.session(*id))?.is_none() {
             let text = format!(
                 "there is no session {id}: nothing was closed. `quorate cluster sessions list` shows all"
             );
@@ -130,7 +130,7 @@ fn check_open(app: &App, ids: &[u64]) -> Result<(), ErrorResponse> {
 
 /// The principals with this name that hold sessions. A revoked token may have had the name, too.
 fn principals_called(app: &App, name: &str) -> Result<Vec<u64>, ErrorResponse> {
-    let found = app.pipeline.look(|reader| {
+    let found = app.pipeline.read_state(|reader| {
         let mut ids = Vec::new();
         for id in reader.session_owners().into_keys() {
             ids.extend((name_of(reader, id)? == name).then_some(id));

@@ -69,7 +69,7 @@ async fn close_as_admin(
         return Ok(None);
     }
     catch_up(&app.pipeline).await?;
-    if app.pipeline.look(|reader| reader.session(session))?.is_none() {
+    if app.pipeline.read_state(|reader| reader.session(session))?.is_none() {
         return Ok(None);
     }
     let outcome = close_foreign(app, caller, &[session], &session.to_string()).await?.pop();

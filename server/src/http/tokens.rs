@@ -47,7 +47,7 @@ pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     let (principals, mut schedules) = app
         .pipeline
-        .look_as(&caller, |reader, _| Ok((reader.principals()?, schedules::by_author(reader)?)))?;
+        .read_state_as(&caller, |reader, _| Ok((reader.principals()?, schedules::by_author(reader)?)))?;
     let tokens = principals.into_iter().map(|principal| Token {
         name: redacted(&principal.name),
         allow: principal.allow.iter().map(|grant| redacted(&grant.to_string())).collect(),
@@ -62,7 +62,7 @@ pub(super) async fn list(State(app): Shared, Extension(caller): Extension<Caller
 pub(super) async fn list_join_tokens(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
     let mut answer = JoinTokens::default();
-    for token in app.pipeline.look_as(&caller, |reader, _| reader.join_tokens())? {
+    for token in app.pipeline.read_state_as(&caller, |reader, _| reader.join_tokens())? {
         let mut shown = JoinToken::default();
         (shown.name, shown.uses, shown.expires_ms) =
             (join_token_name(&token.hash), token.uses, token.expires);
@@ -94,7 +94,7 @@ pub(super) async fn change(State(app): Shared, Extension(caller): Extension<Call
     };
     let mut answer = run(&app, &caller, &command).await?;
     let authority = match command {
-        AccessCommand::CreateServerToken { .. } => app.pipeline.look(|reader| reader.authority())?,
+        AccessCommand::CreateServerToken { .. } => app.pipeline.read_state(|reader| reader.authority())?,
         _ => None,
     };
     let certificate = authority.and_then(|authority| authority.certificates.into_iter().next());
@@ -125,7 +125,7 @@ async fn run(
     Ok(TokenChangedWithEffects { changed: TokenChanged { revision, authority: None }, effects })
 }
 
-/// Looks before the command runs, because the primary pauses the schedules right after it.
+/// Reads before the command runs, because the primary pauses the schedules right after it.
 async fn effects_of(app: &App, command: &AccessCommand) -> Result<TokenEffects, ErrorResponse> {
     let mut effects = TokenEffects::default();
     let (name, allow) = match command {
@@ -139,7 +139,7 @@ async fn effects_of(app: &App, command: &AccessCommand) -> Result<TokenEffects, 
             author.allow = allow.to_vec();
         }
     };
-    effects.stopped_schedules = app.pipeline.look(|reader| schedules::stopped_by(reader, change))?;
+    effects.stopped_schedules = app.pipeline.read_state(|reader| schedules::stopped_by(reader, change))?;
     Ok(effects)
 }
 
@@ -172,7 +172,7 @@ async fn find(app: &App, text: String) -> Result<Found, ErrorResponse> {
     // The secret is the last part of both kinds of tokens.
     let secret = format!("q1.{}", text.trim().rsplit('.').next().unwrap_or_default());
     let hash = secret.parse().ok().map(|secret: Secret| secret.hash());
-    let found = app.pipeline.look(|reader| {
+    let found = app.pipeline.read_state(|reader| {
         let mut joins = reader.join_tokens()?.into_iter().map(|token| token.hash);
         if let Some(join) = joins.find(|join| Some(*join) == hash || join_token_name(join) == text) {
             return Ok(Some(Found::Join(join)));
@@ -224,7 +224,7 @@ pub(super) async fn replace_authority(
 /// `GET /v1/cluster/audit`
 pub(super) async fn audit(State(app): Shared, Extension(caller): Extension<Caller>) -> Answer {
     app.pipeline.read_point(&caller, ReadLevel::Linearizable).await?;
-    let acts = app.pipeline.look_as(&caller, |reader, _| reader.acts())?.into_iter().map(|act| Act {
+    let acts = app.pipeline.read_state_as(&caller, |reader, _| reader.acts())?.into_iter().map(|act| Act {
         revision: act.revision,
         time_ms: act.time,
         by: Some(redacted(&act.by)).filter(|by| !by.is_empty()),

@@ -84,7 +84,7 @@ enum Source {
 
 async fn send_keys(app: &App, prefix: String, sender: mpsc::Sender<Bytes>) -> Result<Summary, String> {
     let max_bytes = app.node.state().memory().scale(EXCERPT_BYTES);
-    let excerpt = app.pipeline.look(|reader| Excerpt::read(reader, &prefix, max_bytes));
+    let excerpt = app.pipeline.read_state(|reader| Excerpt::read(reader, &prefix, max_bytes));
     let source = match excerpt.map_err(|error| ErrorResponse::from(error).body().detail.clone())? {
         Some(excerpt) => Source::Excerpt(excerpt),
         None => {
@@ -177,7 +177,7 @@ async fn log_time(app: &App) -> Result<Millis, RequestError> {
     let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
     app.node.propose(tick, deadline()).await.map_err(|error| RequestError::from(error).not_applied())?;
     app.node.read_point(ReadLevel::Linearizable, deadline()).await?;
-    app.pipeline.look(|reader| Ok(reader.wall_time()))
+    app.pipeline.read_state(|reader| Ok(reader.wall_time()))
 }
 
 /// Returns the command that writes a key, if `user` may run it.
@@ -204,7 +204,7 @@ async fn plan(app: &App, import: &Import, known: &[Option<Action>]) -> Result<Ve
     let mut holders = HashMap::new();
     let repeated = if import.overwrite { Action::Replace } else { Action::Keep };
     for (records, known) in import.keys.chunks(KEYS_AT_ONCE).zip(known.chunks(KEYS_AT_ONCE)) {
-        app.pipeline.look(|reader| {
+        app.pipeline.read_state(|reader| {
             reader.view(Keys::NAME, |view| {
                 for (record, known) in records.iter().zip(known) {
                     if let Some(action) = *known {

@@ -47,7 +47,7 @@ impl Pipeline {
     }
 
     async fn find_user(&self, caller: &Caller) -> Result<User, RequestError> {
-        if let Ok(user) = self.look_as(caller, |_, user| Ok(user.clone())) {
+        if let Ok(user) = self.read_state_as(caller, |_, user| Ok(user.clone())) {
             return Ok(user);
         }
         if self.node.state().permissions() == 0 {
@@ -59,7 +59,7 @@ impl Pipeline {
             // The token or the member may be so new that this server does not know it yet.
             self.node.read_point(ReadLevel::Linearizable, Instant::now() + NO_PRIMARY_PATIENCE).await?;
         }
-        self.look_as(caller, |_, user| Ok(user.clone()))
+        self.read_state_as(caller, |_, user| Ok(user.clone()))
     }
 
     /// Looks up who the caller is, in the state of `reader`.
@@ -94,12 +94,12 @@ impl Pipeline {
     ///
     /// # Errors
     /// If the caller has no valid token in this state, or a row cannot be read.
-    pub(crate) fn look_as<R>(
+    pub(crate) fn read_state_as<R>(
         &self,
         caller: &Caller,
         read: impl FnOnce(&Reader<'_>, &User) -> Result<R, Damage>,
     ) -> Result<R, RequestError> {
-        self.look(|reader| {
+        self.read_state(|reader| {
             let Some(user) = self.user(reader, caller)? else {
                 return Ok(Err(RequestError::unauthenticated()));
             };
@@ -124,7 +124,7 @@ impl Pipeline {
     /// the caller. Unlike [`Self::identify`], this never waits for the primary.
     pub(crate) fn claimant(&self, caller: &Caller) -> Option<Claimant> {
         match caller {
-            Caller::Token(_) => self.look_as(caller, |reader, user| user.claimant(reader, caller)).ok(),
+            Caller::Token(_) => self.read_state_as(caller, |reader, user| user.claimant(reader, caller)).ok(),
             // The others include the heartbeats of detectors, which must not wait for the state.
             Caller::Member(member) => self.node.trusts(member).then_some(Claimant::SERVER),
             Caller::Anonymous => (!self.is_secured()).then(Claimant::default),
@@ -146,7 +146,7 @@ impl Pipeline {
                 continue;
             }
             let mut ended = held();
-            ended.retain(|token| self.look_as(&Caller::Token(*token), |_, _| Ok(())).is_err());
+            ended.retain(|token| self.read_state_as(&Caller::Token(*token), |_, _| Ok(())).is_err());
             if !ended.is_empty() {
                 tokio::time::sleep(LAST_ANSWERS).await;
                 end(&ended);

@@ -221,7 +221,7 @@ impl Pipeline {
         let may_be_new =
             |command: &Command| [Keys::NAME, Kv::NAME, BATCH_SERVICE].contains(&&*command.service);
         if !commands.iter().any(may_be_new)
-            || self.look(|reader| Ok(reader.versions().cluster >= VERSION_7))?
+            || self.read_state(|reader| Ok(reader.versions().cluster >= VERSION_7))?
         {
             return Ok(true);
         }

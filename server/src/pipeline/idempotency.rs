@@ -31,7 +31,7 @@ impl Pipeline {
             // All servers must agree on the mark, because it changes what the session compares.
             self.has_version(VERSION_7).await?
         } else {
-            self.look(|reader| Ok(reader.versions().cluster >= VERSION_7))?
+            self.read_state(|reader| Ok(reader.versions().cluster >= VERSION_7))?
         };
         if !is_finalized {
             self.check_room_for_key(&batch).await?;
@@ -42,7 +42,7 @@ impl Pipeline {
         if may_differ_in_retry && outcome.result == DeltaResult::SequenceReused {
             // Release 0.6.0 logs the same request differently, and so does this build before `finalize`.
             catch_up(self).await?;
-            return Ok(self.look(|reader| reader.outcome_of_repeat(&batch))?.unwrap_or(outcome));
+            return Ok(self.read_state(|reader| reader.outcome_of_repeat(&batch))?.unwrap_or(outcome));
         }
         Ok(outcome)
     }
@@ -50,7 +50,9 @@ impl Pipeline {
     async fn check_room_for_key(&self, batch: &Command) -> Result<(), RequestError> {
         let refusal = || {
             let memory = self.memory_use()?.room();
-            self.look(|reader| reader.refusal_of_former_key(memory, self.node.state().registry(), batch))
+            self.read_state(|reader| {
+                reader.refusal_of_former_key(memory, self.node.state().registry(), batch)
+            })
         };
         if refusal()?.is_none() {
             return Ok(());

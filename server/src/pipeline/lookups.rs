@@ -65,7 +65,7 @@ impl<'a> PermissionCheck<'a> {
         service: &dyn ErasedService,
         command: &Command,
     ) -> Result<Option<Lookup>, RequestError> {
-        let found = self.pipeline.look(|reader| {
+        let found = self.pipeline.read_state(|reader| {
             Ok(reader.look_up(service, |view, context| service.command_lookup(view, context, &command.body)))
         })?;
         found.map_err(|error| match error {

@@ -184,7 +184,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// If a row cannot be read. Then the server stops.
-    pub(crate) fn look<R>(
+    pub(crate) fn read_state<R>(
         &self,
         read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>,
     ) -> Result<R, RequestError> {

@@ -33,10 +33,11 @@ impl Pipeline {
     /// Continues the search, and returns the first of the names that it knows.
     pub(crate) async fn shared_names(&self) -> Result<Vec<String>, RequestError> {
         let Progress { from, found } = &mut *self.shared_names.0.lock().await;
-        self.look(|reader| reader.view(Keys::NAME, |view| found.retain(|name| is_shared(view, name))))?;
+        self.read_state(|reader| reader.view(Keys::NAME, |view| found.retain(|name| is_shared(view, name))))?;
         for _ in 0..ROUNDS {
-            let part =
-                self.look(|reader| reader.view(Keys::NAME, |view| shared_names(view, from.clone(), STEPS)))?;
+            let part = self.read_state(|reader| {
+                reader.view(Keys::NAME, |view| shared_names(view, from.clone(), STEPS))
+            })?;
             found.extend(part.names.into_iter().take(MAX_NAMES - found.len()));
             *from = part.next.unwrap_or_default();
             if from.is_empty() {

@@ -34,7 +34,7 @@ impl Pipeline {
 
     /// Whether the cluster has finalized this version.
     pub(crate) async fn has_version(&self, version: u32) -> Result<bool, RequestError> {
-        let has = || self.look(|reader| Ok(reader.versions().cluster >= version));
+        let has = || self.read_state(|reader| Ok(reader.versions().cluster >= version));
         if has()? {
             return Ok(true);
         }

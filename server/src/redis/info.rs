@@ -140,7 +140,7 @@ fn memory(port: &Shared, text: &mut Text) -> Result<(), RequestError> {
         text.size("used_memory", used);
         text.field("total_system_memory", limit);
     }
-    if let Some(bytes) = port.pipeline.look(|reader| Ok(reader.state_size()))? {
+    if let Some(bytes) = port.pipeline.read_state(|reader| Ok(reader.state_size()))? {
         text.field("used_memory_dataset", bytes);
     }
     text.field("number_of_cached_scripts", port.scripts.cached());
@@ -220,7 +220,7 @@ pub(super) fn role(port: &Shared, mode: Mode) -> Result<Reply, RequestError> {
         let names = port.sentinel.names().into_iter().map(Reply::bulk).collect();
         return Ok(Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(names)]));
     }
-    let revision = Reply::Integer(port.pipeline.look(|reader| Ok(reader.revision()))?.cast_signed());
+    let revision = Reply::Integer(port.pipeline.read_state(|reader| Ok(reader.revision()))?.cast_signed());
     if port.pipeline.node().serves() {
         return Ok(Reply::Array(vec![Reply::bulk("master"), revision, Reply::Array(Vec::new())]));
     }

@@ -236,7 +236,7 @@ impl Linearized<'_> {
     async fn await_removal(&self) -> Result<(), RequestError> {
         let pipeline = &self.reads.pipeline;
         loop {
-            let (revision, (has_expired_rows, waits)) = pipeline.look(|reader| {
+            let (revision, (has_expired_rows, waits)) = pipeline.read_state(|reader| {
                 Ok((
                     reader.revision(),
                     reader.view_at(Store::NAME, self.point.clocks, redis::has_expired_rows)?,
@@ -260,7 +260,7 @@ impl Linearized<'_> {
         let rendered = |refusal: Refusal| RequestError::from(refusal.rendered(|key| Store.refusal_text(key)));
         loop {
             // The second part is the revision after which the read needs a tick.
-            let (result, revision) = pipeline.look_as(self.caller, |reader, user| {
+            let (result, revision) = pipeline.read_state_as(self.caller, |reader, user| {
                 if let Err(missing) = check(user) {
                     return Ok((Err(missing.into()), None));
                 }

@@ -40,7 +40,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// How often the other servers are asked while the primary stays the same.
 const SURVEY_PERIOD: Duration = Duration::from_secs(1);
 /// How often this server checks whether the primary has changed.
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 /// Maximum number of announcements that wait for a subscriber. It misses older ones.
 const BACKLOG: usize = 4;
 
@@ -173,7 +173,7 @@ impl Sentinel {
     }
 
     pub(super) fn names(&self) -> Vec<String> {
-        let configured = self.pipeline.look(|reader| Ok(reader.settings()?.redis_master_names()));
+        let configured = self.pipeline.read_state(|reader| Ok(reader.settings()?.redis_master_names()));
         self.names.list(configured.unwrap_or_default())
     }
 
@@ -267,7 +267,7 @@ impl Sentinel {
             self.pipeline.note_primary();
             while Instant::now() < next
                 && self.node().primary_name() == primary
-                && !self.members.is_wanted_within(LOOK_PERIOD).await
+                && !self.members.is_wanted_within(POLL).await
             {}
         }
     }

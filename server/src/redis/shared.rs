@@ -78,7 +78,7 @@ impl Shared {
 
     /// The size of the state from which writes get `OOM`, in bytes. As in Redis, 0 means no limit.
     pub(super) fn max_memory(&self) -> Result<u64, RequestError> {
-        self.pipeline.look(|reader| Ok(reader.settings()?.max_state_size().unwrap_or(0)))
+        self.pipeline.read_state(|reader| Ok(reader.settings()?.max_state_size().unwrap_or(0)))
     }
 
     /// Ends the connections and the cursors of tokens that have ended.

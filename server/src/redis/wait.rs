@@ -37,7 +37,7 @@ async fn replicas(
     let own = Instant::now().checked_add(Duration::from_millis(timeout.unsigned_abs()));
     let deadline = own.filter(|_| timeout > 0).map_or(limit, |own| own.min(limit));
     pipeline.read_point_in_time(caller).await?;
-    let (node, revision) = (pipeline.node(), pipeline.look(|reader| Ok(reader.revision()))?);
+    let (node, revision) = (pipeline.node(), pipeline.read_state(|reader| Ok(reader.revision()))?);
     let voters = node.voter_sets().into_iter().flatten().collect::<BTreeSet<_>>().len();
     let copies = usize::try_from(wanted).unwrap_or(0).saturating_add(1).max(majority(voters));
     let wait = node.expect_copies((copies < voters).then_some(copies))?;

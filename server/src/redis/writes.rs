@@ -131,7 +131,7 @@ impl Writes {
         if let Err(missing) = user.check_needs(|check| Store.command_needs(&first, check)) {
             return Ok(denial(&missing));
         }
-        let before = self.pipeline.look(|reader| Ok(reader.revision()))?;
+        let before = self.pipeline.read_state(|reader| Ok(reader.revision()))?;
         let mut step = Write { stamp, command: first };
         let mut done = self.propose_one(caller, &step).await?;
         while let Applied::Flushed { rest: Some(rest) } = applied(&done)? {

@@ -119,7 +119,10 @@ impl Catalog {
     }
 
     fn warning(&self) -> Option<String> {
-        self.listing.warning().filter(|_| self.named.is_none()).map(|text| format!("warning: {text}"))
+        if self.named.is_some() {
+            return None;
+        }
+        self.listing.warning().map(|text| format!("warning: {text}"))
     }
 
     /// The head of the lineage. Among unrelated clusters, the one with the newest backup, and a warning.

@@ -172,7 +172,7 @@ impl<'a> History<'a> {
                 nearest: [None, Some(Point { revision, time_ms: state.logged_ms })],
             });
         }
-        let mut slews = vec![state.look(registry, |reader| Ok(reader.slew()))?];
+        let mut slews = vec![state.read_state(registry, |reader| Ok(reader.slew()))?];
         // Damage after the moment must not prevent its restore.
         for command in
             self.commands_after(revision, SYSTEM_SERVICE, PARTS_UNTIL_SLEW).await.unwrap_or_default()

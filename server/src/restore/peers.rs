@@ -70,15 +70,14 @@ impl PeerBackups {
     }
 
     fn location(&self, is_clone: bool) -> Result<&Location, String> {
-        match is_clone {
-            true => self
-                .clone_from
+        if is_clone {
+            self.clone_from
                 .as_ref()
-                .ok_or_else(|| "the peers make a clone, but --clone-from is missing".to_owned()),
-            false => self
-                .restore_from
+                .ok_or_else(|| "the peers make a clone, but --clone-from is missing".to_owned())
+        } else {
+            self.restore_from
                 .as_ref()
-                .ok_or_else(|| "the peers restore a backup, but --restore-from is missing".to_owned()),
+                .ok_or_else(|| "the peers restore a backup, but --restore-from is missing".to_owned())
         }
     }
 
@@ -246,7 +245,7 @@ impl StateBuilder {
             }
             state => state?,
         };
-        let mut found = state.look(&self.registry, |reader| {
+        let mut found = state.read_state(&self.registry, |reader| {
             Ok(LastState {
                 authorities: reader.authority()?.map(|authority| authority.certificates).unwrap_or_default(),
                 root: reader.provenance()?.root(&last.cluster_id).to_owned(),
@@ -322,7 +321,7 @@ impl Backups for PeerBackups {
 
     fn inspect<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<LastState, String>> {
         let target = target.clone();
-        let at = self.at.filter(|_| target.at.is_some());
+        let at = if target.at.is_some() { self.at } else { None };
         if at != self.at && self.clones() {
             let hint = "to go back in the clone's own history, leave out --clone-from";
             tracing::warn!(hint, "--at ignored: the clone has backups of its own");

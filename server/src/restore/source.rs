@@ -116,7 +116,7 @@ impl Source {
     }
 
     /// Builds the tables only to read them.
-    pub(super) fn look<T>(
+    pub(super) fn read_state<T>(
         &self,
         registry: &Registry,
         read: impl FnOnce(&Reader<'_>) -> Result<T, Damage>,

@@ -97,7 +97,7 @@ impl Catalog {
         registry: &Registry,
     ) -> Result<BTreeSet<String>, RestoreError> {
         let manifest = &state.backup.manifest;
-        let tokens = state.look(registry, Tokens::of)?;
+        let tokens = state.read_state(registry, Tokens::of)?;
         let mut ended = BTreeSet::new();
         for line in self.listing.descendants(&manifest.cluster_id) {
             line.check_end_known().map_err(|cause| self.location.explain(cause))?;
@@ -117,7 +117,7 @@ impl Catalog {
                 && let Some(later) = newest_intact(line, start).await?
             {
                 let (valid, provenance) =
-                    later.look(registry, |reader| Ok((Tokens::of(reader)?, reader.provenance()?)))?;
+                    later.read_state(registry, |reader| Ok((Tokens::of(reader)?, reader.provenance()?)))?;
                 let gone = Vec::from_iter(shared.iter().copied().filter(|name| !tokens.lasts(name, &valid)));
                 // A successor that a person has restored may have begun without any tokens.
                 has_these_tokens |= provenance.keeps_tokens || gone.len() < shared.len();
@@ -144,7 +144,7 @@ impl Catalog {
     /// The tokens at a position; `None` if that can no longer be restored.
     async fn tokens_at(&self, at: &Position, registry: &Registry) -> Option<Tokens> {
         let state = self.history(&at.cluster_id).ok()?.state(at.revision, registry).await.ok()?;
-        state.look(registry, Tokens::of).ok()
+        state.read_state(registry, Tokens::of).ok()
     }
 
     /// The earliest position to which the line or an ancestor went back, if that is before `state`.
@@ -168,7 +168,7 @@ async fn last_tokens(history: &History<'_>, registry: &Registry) -> Option<Token
     let mut replay = base.load(registry).ok()?;
     history.apply(&mut replay, end).await.ok()?;
     let reader = replay.reader();
-    Tokens::of(&reader).ok().filter(|_| reader.revision() == end)
+    if reader.revision() == end { Tokens::of(&reader).ok() } else { None }
 }
 
 fn keeps_tokens(line: &Line) -> bool {

@@ -235,7 +235,7 @@ impl Scripts {
     }
 
     fn has_keyspace(&self) -> Result<bool> {
-        self.pipeline.look(|reader| {
+        self.pipeline.read_state(|reader| {
             let versions = reader.versions();
             let has = |service| versions.of(service).is_some();
             Ok(has(Store::NAME) && has(Keys::NAME))

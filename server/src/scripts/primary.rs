@@ -159,13 +159,13 @@ impl Primary {
         let node = self.pipeline.node();
         let point = node.read_point(ReadLevel::Linearizable, deadline).await?;
         loop {
-            let looked = self.pipeline.look(|reader| {
+            let read = self.pipeline.read_state(|reader| {
                 let check = |view: &View<'_>| keyspace::read_all(view, reader.wall_time(), conditions, &[]);
                 let checked = reader.view_at(Store::NAME, point.clocks, check)?;
                 Ok((reader.revision(), reader.permissions(), checked))
             });
             let (revision, permissions, (checked, waits)) =
-                looked.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
+                read.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
             let author = job.owner.user.author();
             if author.principal != 0 && author.checked != permissions {
                 return Ok(Some(self.permissions_changed()));

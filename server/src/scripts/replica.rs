@@ -20,8 +20,8 @@ pub(super) struct Replica {
 impl Replica {
     /// Reads the primary's clocks, which may be ahead of the logged ones.
     pub(super) fn now(pipeline: &Pipeline) -> Result<Self, NodeError> {
-        let logged =
-            pipeline.look(|reader| Ok((reader.uptime(), reader.key_clock().downtime, reader.wall_time())));
+        let logged = pipeline
+            .read_state(|reader| Ok((reader.uptime(), reader.key_clock().downtime, reader.wall_time())));
         let (uptime, downtime, time) =
             logged.map_err(|error| NodeError::not_applied(Code::Failed, error.detail()))?;
         let node = pipeline.node();
@@ -58,10 +58,11 @@ impl Replica {
     }
 
     fn read<R>(&self, read: impl FnOnce(&mut Reading<'_>) -> Result<R, Refusal>) -> Result<R, Aborted> {
-        let looked = (self.pipeline)
-            .look(|reader| reader.view(Store::NAME, |view| read(&mut Reading::new(view, self.now.unix))));
+        let read = (self.pipeline).read_state(|reader| {
+            reader.view(Store::NAME, |view| read(&mut Reading::new(view, self.now.unix)))
+        });
         let failed = |cause: &str| Aborted::Other(format!("ERR {cause}"));
-        let result = looked.map_err(|error| failed(error.detail()))?;
+        let result = read.map_err(|error| failed(error.detail()))?;
         result.map_err(|refusal| failed(&refusal.rendered(|key| Store.refusal_text(key)).detail))
     }
 }

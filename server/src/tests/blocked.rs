@@ -125,7 +125,7 @@ impl Member {
     }
 
     fn query(&self) -> JoinHandle<u16> {
-        self.send("/v1/gate/look", None)
+        self.send("/v1/gate/read", None)
     }
 
     async fn add(&self) -> u16 {

@@ -205,11 +205,11 @@ mod tests {
         (0..2_000).for_each(|key| tables.remove(&SEEN, &key));
         tables.limit_work(100_000);
         let mut rounds = 0;
-        let look = || loop {
+        let read = || loop {
             tables.range(&SEEN, (Bound::Unbounded, Bound::Unbounded), |_, ()| ControlFlow::Break(()));
             rounds += 1;
         };
-        let Err(payload) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(look));
+        let Err(payload) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(read));
         assert!(payload.is::<crate::Runaway>());
         assert_eq!(rounds, 9, "each round passes 1,000 stored rows, and 1,000 in the draft");
     }

@@ -42,10 +42,8 @@ impl DeltaLog {
         // Two logs that agree on one entry also agree on all earlier ones, so the last one is
         // enough.
         let Some(theirs) = theirs.take_while(|id| id.index <= committed.index).last() else { return Ok(()) };
-        let ours = match theirs.index == committed.index {
-            true => Some(committed),
-            false => state.log.log_id(theirs.index),
-        };
+        let ours =
+            if theirs.index == committed.index { Some(committed) } else { state.log.log_id(theirs.index) };
         match ours.filter(|ours| *ours != theirs) {
             None => Ok(()),
             Some(ours) => {

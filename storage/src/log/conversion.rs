@@ -97,10 +97,7 @@ impl OldLog {
             let bytes = fs.read(&file)?;
             let first = log.tail.reached == LogMark::default();
             let joined = first || log.tail.reached.end == position;
-            let (length, error) = match joined && is_whole {
-                true => log.follow(&bytes),
-                false => (0, None),
-            };
+            let (length, error) = if joined && is_whole { log.follow(&bytes) } else { (0, None) };
             log.tail.written = position + bytes.len() as u64;
             if length > 0 {
                 let Extent { last, vote, .. } = log.extent;
@@ -111,9 +108,10 @@ impl OldLog {
             // A file is only written after all earlier ones are on disk. So only the last file that
             // has a record can end in an incomplete write.
             let is_later = !(joined && is_whole) && read_record(&mut &bytes[..]).is_ok();
-            let error = match is_later || (first && length == 0) {
-                true => Some("a part of the log is missing or cannot be read".to_owned()),
-                false => error.map(|error| format!("byte {length}: {error}")),
+            let error = if is_later || (first && length == 0) {
+                Some("a part of the log is missing or cannot be read".to_owned())
+            } else {
+                error.map(|error| format!("byte {length}: {error}"))
             };
             if let Some(error) = error {
                 log.tail.damage.get_or_insert_with(|| format!("{}: {error}", file.display()));
@@ -137,7 +135,7 @@ impl OldLog {
                     // can reach the disk before its contents.
                     let end = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
                     let is_torn = end <= from || end.next_multiple_of(SECTOR) < file.len() - rest.len();
-                    return (from, Some(e).filter(|_| !is_torn));
+                    return (from, if is_torn { None } else { Some(e) });
                 }
             }
         }
@@ -170,9 +168,10 @@ impl OldLog {
         let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         let from = next(self.extent.purged);
         let to = next(self.extent.last);
-        match self.entries.keys().copied().eq(from..to) {
-            true => Ok(()),
-            false => Err(damaged(format!("some of the entries from {from} on are missing in the log"))),
+        if self.entries.keys().copied().eq(from..to) {
+            Ok(())
+        } else {
+            Err(damaged(format!("some of the entries from {from} on are missing in the log")))
         }
     }
 }
@@ -210,9 +209,10 @@ fn read_record(bytes: &mut &[u8]) -> io::Result<Record> {
         other => return Err(damaged(format!("a record has the unknown kind {other}"))),
     };
     let checksum = crc32fast::hash(&whole[..whole.len() - bytes.len()]);
-    match u64::from_be_bytes(take(bytes)?) == u64::from(checksum) {
-        true => Ok(record),
-        false => Err(damaged("a record fails its checksum".to_owned())),
+    if u64::from_be_bytes(take(bytes)?) == u64::from(checksum) {
+        Ok(record)
+    } else {
+        Err(damaged("a record fails its checksum".to_owned()))
     }
 }
 
@@ -265,8 +265,9 @@ fn take_slice<'a>(bytes: &mut &'a [u8], length: usize) -> io::Result<&'a [u8]> {
 }
 
 fn check(content: &[u8], checksum: [u8; 4]) -> io::Result<()> {
-    match crc32fast::hash(content).to_be_bytes() == checksum {
-        true => Ok(()),
-        false => Err(damaged("an entry fails its checksum".to_owned())),
+    if crc32fast::hash(content).to_be_bytes() == checksum {
+        Ok(())
+    } else {
+        Err(damaged("an entry fails its checksum".to_owned()))
     }
 }

@@ -79,11 +79,13 @@ pub(crate) fn open_with(
         Fence::read_on(fs, dir).map_err(|error| DiskError::Io { path: dir.join(fence::FILE), error })?;
     if let Some(Fence { cause, only_copy, .. }) = fenced {
         let dir = dir.to_owned();
-        return Err(match only_copy {
-            true if cause == fence::INTERRUPTED => DiskError::Unusable(cause),
-            true => DiskError::OnlyCopy { dir, cause },
-            false => DiskError::Fenced { dir, cause },
-        });
+        if !only_copy {
+            return Err(DiskError::Fenced { dir, cause });
+        }
+        if cause == fence::INTERRUPTED {
+            return Err(DiskError::Unusable(cause));
+        }
+        return Err(DiskError::OnlyCopy { dir, cause });
     }
     let mends = !matches!(means, Means::OwnFiles);
     let mut is_mended = mends && Identity::mend(fs, dir).map_err(io_at(dir))?;

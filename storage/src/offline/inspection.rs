@@ -21,7 +21,7 @@ use crate::log::{self, LogOptions};
 use crate::medium::Medium;
 use crate::node_disk::{self, DiskError, LogRepair, Means, NodeDisk, io_at};
 use crate::raft_types::{NodeInfo, StoredMembership};
-use crate::state_machine::{Standing, State, link};
+use crate::state_machine::{State, Summary, link};
 
 /// What the directory of a stopped server holds. No server can start there while this value exists.
 pub struct Inspection {
@@ -34,11 +34,11 @@ pub struct Inspection {
     /// The term of the server's last vote.
     pub term: u64,
     /// The state after the last entry that the server knew to be committed.
-    pub committed: Standing,
+    pub committed: Summary,
     /// The later entries.
     pub tail: Tail,
     /// The state after the last entry of its log. Clients may have got replies up to here.
-    pub last: Standing,
+    pub last: Summary,
     /// The membership after that entry.
     pub membership: StoredMembership,
     /// The server's name and addresses; `None` if its own log has removed it from the cluster.
@@ -106,12 +106,12 @@ impl Inspection {
         let mark = log.mark();
         let replayed = async {
             state.replay().await?;
-            let committed = state.standing()?;
+            let committed = state.summary()?;
             let committed_membership = state.applied_state()?.1;
             let tail = read_tail(&state, &committed, mark.last.map_or(0, |id| id.index + 1))?;
             log.save_committed(mark.last).await?;
             state.replay().await?;
-            Ok((committed, committed_membership, tail, state.standing()?, state.applied_state()?.1))
+            Ok((committed, committed_membership, tail, state.summary()?, state.applied_state()?.1))
         };
         let (committed, committed_membership, tail, last, membership) = replayed.await.map_err(io_at(dir))?;
         let info_in = |members: &StoredMembership| members.membership().get_node(&identity.node_id).cloned();
@@ -157,7 +157,7 @@ impl Inspection {
 }
 
 /// Reads the entries after `committed`, and before the index `end`.
-fn read_tail(state: &State, committed: &Standing, end: u64) -> io::Result<Tail> {
+fn read_tail(state: &State, committed: &Summary, end: u64) -> io::Result<Tail> {
     let mut tail = Tail::after(committed.revision);
     let mut next = committed.applied.map_or(0, |id| id.index + 1);
     while next < end {

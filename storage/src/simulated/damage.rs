@@ -59,8 +59,10 @@ fn choose(device: &mut Device, dir: &Path) -> Option<(PathBuf, Arc<Inode>)> {
             && inode.file().is_ok_and(|contents| used_length(&contents.read_all()) > 0)
     });
     let of_log = files.iter().filter(|(path, _)| path.starts_with(dir.join(log::DIR)));
-    let newest = of_log.max_by_key(|(path, _)| path).filter(|_| device.rng.random_bool(0.5));
-    newest.or_else(|| files.choose(&mut device.rng)).cloned()
+    match of_log.max_by_key(|(path, _)| path) {
+        Some(newest) if device.rng.random_bool(0.5) => Some(newest.clone()),
+        _ => files.choose(&mut device.rng).cloned(),
+    }
 }
 
 /// The length of a file without the zeros at its end.

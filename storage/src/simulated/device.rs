@@ -166,7 +166,10 @@ impl Device {
     /// Counts an operation that changes the disk: a write, a sync or a change of names. Returns the
     /// injected fault if its turn has come.
     pub(super) fn due_fault(&mut self, user: User) -> Option<Fault> {
-        let (after, _) = self.injected.as_mut().filter(|_| user != User::Other)?;
+        if user == User::Other {
+            return None;
+        }
+        let (after, _) = self.injected.as_mut()?;
         if *after > 0 {
             *after -= 1;
             return None;

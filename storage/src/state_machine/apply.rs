@@ -3,20 +3,58 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use parking_lot::Mutex;
 use quorate_machine::delta::Outcome;
 use tokio::time::Instant;
 
 use super::progress::Progress;
-use super::{Applied, State, damaged};
+use super::{Applied, Positions, State, damaged};
 use crate::raft_types::{Entry, LogId, Payload};
+
+/// Orders the entries that are applied.
+pub(super) struct Applying {
+    /// Held while an entry is applied and while the state is replaced.
+    pub(super) lock: tokio::sync::Mutex<()>,
+    /// While the state is being replaced, entries are skipped and applied later. Apply must not
+    /// wait instead: openraft would neither write entries nor vote.
+    pub(super) skipping: Mutex<Skipping>,
+    pub(super) positions: Mutex<Positions>,
+}
+
+impl Applying {
+    pub(super) fn at(applied: &Applied) -> Self {
+        Self {
+            lock: tokio::sync::Mutex::default(),
+            skipping: Mutex::default(),
+            positions: Mutex::new(Positions::at(applied)),
+        }
+    }
+}
+
+/// Whether entries are skipped, and the last skipped one. See [`State::skip`].
+#[derive(Debug, Default)]
+pub(super) struct Skipping {
+    pub(super) on: bool,
+    pub(super) last: Option<LogId>,
+}
+
+impl Skipping {
+    /// Whether to skip the entry.
+    fn skip(&mut self, log_id: LogId) -> bool {
+        if self.on {
+            self.last = Some(log_id);
+        }
+        self.on
+    }
+}
 
 impl State {
     /// Applies one entry. Waits for a flush while too many bytes are dirty.
     pub(crate) async fn apply(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
-        let _applying = self.shared.applying.lock().await;
+        let _applying = self.shared.applying.lock.lock().await;
         // A deposed primary may have a client that waits for one of these entries. Without an
         // outcome, the client learns that the outcome is unknown.
-        let held = self.shared.applied.borrow().log_id >= Some(log_id);
+        let held = self.shared.published.applied.borrow().log_id >= Some(log_id);
         if held || self.skipping().skip(log_id) {
             return Ok(Vec::new());
         }
@@ -26,13 +64,13 @@ impl State {
     /// Like [`Self::apply`], for callers that hold the lock `applying`.
     pub(super) async fn apply_alone(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
         loop {
-            let room = self.shared.room.notified();
+            let room = self.shared.flushes.room.notified();
             let (has_room, wants_flush) = {
                 let replica = self.replica()?;
                 (replica.rows().dirty_bytes() < self.dirty_limits().full, replica.wants_flush())
             };
             if wants_flush {
-                self.shared.flush_wanted.notify_one();
+                self.shared.flushes.wanted.notify_one();
             }
             if has_room {
                 break;
@@ -44,8 +82,9 @@ impl State {
 
     /// The caller must hold the lock `applying`, and have checked the room for dirty rows.
     fn apply_now(&self, log_id: LogId, payload: &Payload) -> io::Result<Vec<Outcome>> {
+        debug_assert!(self.shared.applying.lock.try_lock().is_err(), "an entry is applied without the lock");
         let begun = Instant::now();
-        let sink = self.shared.events.get();
+        let sink = self.shared.published.events.get();
         let (outcomes, revision, checkpoints, events) = {
             let mut replica = self.replica()?;
             if sink.is_some_and(|sink| sink.wants_events()) {
@@ -55,15 +94,15 @@ impl State {
             let events = replica.take_events();
             let checkpoints = replica.take_checkpoint()?.then(|| replica.checkpoints()).transpose()?;
             // Before the lock is released: nobody may read the new state with old permissions.
-            self.shared.permissions.store(replica.reader().permissions(), Ordering::Release);
+            self.shared.published.permissions.store(replica.reader().permissions(), Ordering::Release);
             (outcomes, replica.reader().revision(), checkpoints, events)
         };
         if let Some(sink) = sink {
             sink.publish(revision, events.as_deref());
         }
         if let Some(checkpoints) = checkpoints {
-            self.shared.flush_wanted.notify_one();
-            self.shared.checkpoints.send_replace(checkpoints);
+            self.shared.flushes.wanted.notify_one();
+            self.shared.published.checkpoints.send_replace(checkpoints);
         }
         self.shared.log.report(|observer| {
             observer.applied(begun.elapsed(), outcomes.len());
@@ -73,7 +112,7 @@ impl State {
         });
         self.shared.log.note_applied(log_id);
         self.positions().push(log_id.index, revision);
-        self.shared.applied.send_replace(Applied { log_id: Some(log_id), revision });
+        self.shared.published.applied.send_replace(Applied { log_id: Some(log_id), revision });
         Ok(outcomes)
     }
 
@@ -90,7 +129,7 @@ impl State {
             tracing::info!(from = next, to = end - 1, "replaying log");
         }
         let mut progress = Progress::start();
-        let _applying = self.shared.applying.lock().await;
+        let _applying = self.shared.applying.lock.lock().await;
         while next < end {
             if progress.is_due() {
                 tracing::info!(at = next, to = end - 1, "still replaying log");

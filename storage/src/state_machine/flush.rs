@@ -13,10 +13,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_machine::versions::VERSION_3;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{State, to_the_end};
@@ -35,7 +37,47 @@ enum Flushed {
     All(FlushMeta),
 }
 
+/// Orders the flushes, and links them to apply.
+#[derive(Default)]
+pub(super) struct Flushes {
+    /// Held by a flush, a build and an install.
+    pub(super) gate: tokio::sync::Mutex<()>,
+    pub(super) last: Mutex<FlushMeta>,
+    /// The last flush is the next snapshot that openraft builds.
+    offered: AtomicBool,
+    /// Ends the wait of a flush for disk space.
+    pub(super) is_closing: AtomicBool,
+    /// Wakes the task that runs the flushes. Apply notifies it when many bytes are dirty.
+    pub(super) wanted: Notify,
+    /// Wakes apply after a flush, when there is room for dirty rows again.
+    pub(super) room: Notify,
+}
+
+impl Flushes {
+    pub(super) fn after(last: FlushMeta) -> Self {
+        Self { last: Mutex::new(last), ..Self::default() }
+    }
+}
+
 impl State {
+    /// The position of the last flush.
+    pub fn last_flush(&self) -> FlushMeta {
+        self.shared.flushes.last.lock().clone()
+    }
+
+    /// The revision of the last flush.
+    pub fn flushed_revision(&self) -> u64 {
+        self.shared.flushes.last.lock().revision
+    }
+
+    /// Waits until a flush should run.
+    pub async fn flush_wanted(&self) {
+        // A notification may be older than the last flush.
+        while !self.replica().is_ok_and(|replica| replica.wants_flush()) {
+            self.shared.flushes.wanted.notified().await;
+        }
+    }
+
     /// Writes the dirty rows to disk as one atomic batch. Returns the position of the last flush.
     ///
     /// # Errors
@@ -43,7 +85,7 @@ impl State {
     pub async fn flush(&self) -> io::Result<FlushMeta> {
         let state = self.clone();
         to_the_end(async move {
-            let _gate = state.shared.gate.lock().await;
+            let _gate = state.shared.flushes.gate.lock().await;
             state.flush_gated().await
         })
         .await
@@ -58,19 +100,20 @@ impl State {
     pub async fn flush_for_snapshot(&self) -> io::Result<()> {
         let state = self.clone();
         to_the_end(async move {
-            let _gate = state.shared.gate.lock().await;
+            let _gate = state.shared.flushes.gate.lock().await;
             state.flush_once().await
         })
         .await?;
-        self.shared.offered.store(true, Ordering::Relaxed);
+        self.shared.flushes.offered.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// The next snapshot for openraft: the flush of [`Self::flush_for_snapshot`], or a new one.
     pub(super) async fn next_snapshot(&self) -> io::Result<FlushMeta> {
-        match self.shared.offered.swap(false, Ordering::Relaxed) {
-            true => Ok(self.last_flush()),
-            false => self.flush().await,
+        if self.shared.flushes.offered.swap(false, Ordering::Relaxed) {
+            Ok(self.last_flush())
+        } else {
+            self.flush().await
         }
     }
 
@@ -79,7 +122,7 @@ impl State {
     /// # Errors
     /// As [`Self::flush`].
     pub async fn close(&self) -> io::Result<()> {
-        self.shared.is_closing.store(true, Ordering::Relaxed);
+        self.shared.flushes.is_closing.store(true, Ordering::Relaxed);
         self.flush().await?;
         let store = self.store()?;
         self.blocking().run(move || store.settle()).await?
@@ -96,7 +139,7 @@ impl State {
         }
         let state = self.clone();
         to_the_end(async move {
-            let Ok(_gate) = state.shared.gate.try_lock() else { return Ok(false) };
+            let Ok(_gate) = state.shared.flushes.gate.try_lock() else { return Ok(false) };
             let store = state.store()?;
             let fs = Arc::clone(state.fs());
             // If the free space is unknown, the compaction waits.
@@ -116,6 +159,7 @@ impl State {
 
     /// Writes the rows as of a checkpoint if one is waiting, and otherwise all rows.
     async fn flush_once(&self) -> io::Result<Flushed> {
+        assert!(self.shared.flushes.gate.try_lock().is_err(), "a flush runs without the gate");
         let last = self.last_flush();
         let (held, meta, store) = {
             let mut replica = self.replica()?;
@@ -165,14 +209,14 @@ impl State {
         let meta = self.run(writing).await?;
         sometimes::FLUSH.reach();
         let time = begun.elapsed();
-        self.shared.flush_ms.store(time.as_millis() as u64, Ordering::Relaxed);
+        self.shared.meters.flush_ms.store(time.as_millis() as u64, Ordering::Relaxed);
         self.shared.log.report(|observer| observer.flushed(time));
         while !self.replica()?.rows_mut().release_frozen(STEP) {
             tokio::task::yield_now().await;
         }
-        *self.shared.last_flush.lock() = meta.clone();
+        *self.shared.flushes.last.lock() = meta.clone();
         self.reading().took = Duration::ZERO;
-        self.shared.room.notify_waiters();
+        self.shared.flushes.room.notify_waiters();
         Ok(meta)
     }
 

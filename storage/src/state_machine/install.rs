@@ -3,12 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::apply::Skipping;
 use super::{Applied, Positions, Replica, State, damaged, to_the_end};
 use crate::files;
 use crate::fs::FileSystem;
@@ -30,17 +31,18 @@ const LOG_POLL: Duration = Duration::from_millis(20);
 /// pages until the process ends, so the server stops at this many.
 const MAX_FAILED_BUILDS: usize = 3;
 
+/// What the builds and installs so far have left behind.
+#[derive(Default)]
+pub(super) struct Installs {
+    /// Counts up before an install changes the link, and again when the replica has the new tables.
+    switches: AtomicU64,
+    /// The errors of the builds that could not write their tables.
+    failed_builds: Mutex<Vec<io::Error>>,
+    /// The free bytes that the last build needed besides its file, if it lacked them. Otherwise 0.
+    build_room: AtomicU64,
+}
+
 impl State {
-    /// Sets how many bytes snapshots must leave free on the disk, for the log.
-    pub fn keep_free(&self, bytes: u64) {
-        self.shared.reserve.store(bytes, Ordering::Relaxed);
-    }
-
-    /// How many bytes snapshots must leave free on the disk.
-    pub fn reserve(&self) -> u64 {
-        self.shared.reserve.load(Ordering::Relaxed)
-    }
-
     /// Checks that the disk has room for a snapshot of `bytes`.
     ///
     /// # Errors
@@ -70,7 +72,7 @@ impl State {
     /// As [`Self::check_room`].
     pub fn make_room_to_receive(&self, bytes: u64) -> io::Result<()> {
         // Only the file shows what its tables need. So one transfer can be in vain, but no second one.
-        let for_tables = self.shared.build_room.load(Ordering::Relaxed).max(snapshot::STEP_BYTES);
+        let for_tables = self.shared.installs.build_room.load(Ordering::Relaxed).max(snapshot::STEP_BYTES);
         let check = || self.check_room(bytes.saturating_add(self.beyond_reserve(for_tables.min(bytes))));
         check().or_else(|error| {
             remove_finished(&**self.fs(), &self.snapshots_dir()).map_or(Err(error), |()| check())
@@ -111,7 +113,7 @@ impl State {
     pub async fn build(&self, file: PathBuf) -> io::Result<Built> {
         let state = self.clone();
         to_the_end(async move {
-            let _gate = state.shared.gate.lock().await;
+            let _gate = state.shared.flushes.gate.lock().await;
             let building = state.clone();
             state
                 .run(move || {
@@ -128,14 +130,14 @@ impl State {
         let fs = &**self.fs();
         let verified = Verified::new(fs, file)?;
         let room = verified.room_to_move()?;
-        self.shared.build_room.store(room, Ordering::Relaxed);
+        self.shared.installs.build_room.store(room, Ordering::Relaxed);
         self.check_room(self.beyond_reserve(room))?;
         // The next snapshot may come much later, with other data.
-        self.shared.build_room.store(0, Ordering::Relaxed);
+        self.shared.installs.build_room.store(0, Ordering::Relaxed);
         let dir = self.shared.dir.join(format!("state-{}", next_number(fs, &self.shared.dir)?));
         // The snapshot has been verified, so only the disk can still fail.
         let (store, inventory) = self.write_tables(&verified, &dir).inspect_err(|error| {
-            self.shared.failed_builds.lock().push(io::Error::new(error.kind(), error.to_string()));
+            self.shared.installs.failed_builds.lock().push(io::Error::new(error.kind(), error.to_string()));
             // The next start removes any leftovers.
             let _ = fs.remove_dir_all(&dir);
         })?;
@@ -164,19 +166,19 @@ impl State {
     /// # Errors
     /// That of a build, if several could not write their tables. The node must then stop.
     pub fn check_builds(&self) -> io::Result<()> {
-        self.shared.failed_builds.lock().get(MAX_FAILED_BUILDS - 1).map_or(Ok(()), |error| {
+        self.shared.installs.failed_builds.lock().get(MAX_FAILED_BUILDS - 1).map_or(Ok(()), |error| {
             let text = format!("{MAX_FAILED_BUILDS} snapshots could not be installed: {error}");
             Err(io::Error::new(error.kind(), text))
         })
     }
 
     pub(super) fn skipping(&self) -> MutexGuard<'_, Skipping> {
-        self.shared.skipping.lock()
+        self.shared.applying.skipping.lock()
     }
 
     /// Stops applying entries until [`Self::resume`]. Returns the last applied one.
     pub async fn skip(&self) -> Option<LogId> {
-        let _applying = self.shared.applying.lock().await;
+        let _applying = self.shared.applying.lock.lock().await;
         *self.skipping() = Skipping { on: true, last: None };
         self.applied().borrow().log_id
     }
@@ -188,7 +190,7 @@ impl State {
     /// As [`Self::replay`]. The node must then stop.
     pub async fn resume(&self) -> io::Result<()> {
         loop {
-            let _applying = self.shared.applying.lock().await;
+            let _applying = self.shared.applying.lock.lock().await;
             let next = self.applied().borrow().log_id.map_or(0, |id| id.index + 1);
             let end = self.skipping().last.map_or(0, |id| id.index + 1);
             if next >= end {
@@ -240,7 +242,7 @@ impl State {
     pub(super) async fn install(&self, built: Built) -> io::Result<FlushMeta> {
         let state = self.clone();
         to_the_end(async move {
-            let _applying = state.shared.applying.lock().await;
+            let _applying = state.shared.applying.lock.lock().await;
             state.install_now(built).await
         })
         .await
@@ -248,8 +250,8 @@ impl State {
 
     async fn install_now(&self, mut built: Built) -> io::Result<FlushMeta> {
         // This closes and removes the tables that a snapshot reads.
-        let _reader = self.shared.reader.lock().await;
-        let _gate = self.shared.gate.lock().await;
+        let _reader = self.shared.snapshots.reader.lock().await;
+        let _gate = self.shared.flushes.gate.lock().await;
         // Truncations must be on disk before the switch. Otherwise, truncated entries could
         // reappear after a power cut: a log whose last entry has a greater index but an older term
         // than the applied one. openraft refuses to start with it.
@@ -260,31 +262,31 @@ impl State {
         let old_dir = dir.join(self.fs().read_link(&dir.join("state"))?);
         let state = self.clone();
         let inventory = std::mem::take(&mut built.inventory);
-        self.shared.switches.fetch_add(1, Ordering::SeqCst);
+        self.shared.installs.switches.fetch_add(1, Ordering::SeqCst);
         let (store, meta) = self.run(move || state.switch(built, mark)).await?;
         let mut replica =
             Replica::new(self.shared.registry.clone(), store, meta.clone(), inventory, self.memory())?
                 .installed();
-        replica.rows_mut().report_to(self.shared.slow_reads.clone());
+        replica.rows_mut().report_to(self.shared.meters.slow_reads.clone());
         replica.reader().check_build().map_err(io::Error::other)?;
         let checkpoints = replica.checkpoints()?;
         let old = {
             let mut current = self.replica()?;
-            self.shared.permissions.store(replica.reader().permissions(), Ordering::Release);
+            self.shared.published.permissions.store(replica.reader().permissions(), Ordering::Release);
             std::mem::replace(&mut *current, replica)
         };
-        self.shared.switches.fetch_add(1, Ordering::SeqCst);
-        *self.shared.last_flush.lock() = meta.clone();
+        self.shared.installs.switches.fetch_add(1, Ordering::SeqCst);
+        *self.shared.flushes.last.lock() = meta.clone();
         let applied = Applied { log_id: meta.applied, revision: meta.revision };
         applied.log_id.into_iter().for_each(|id| self.shared.log.note_applied(id));
         *self.positions() = Positions::at(&applied);
-        if let Some(sink) = self.shared.events.get() {
+        if let Some(sink) = self.shared.published.events.get() {
             sink.publish(applied.revision, None);
         }
-        self.shared.applied.send_replace(applied);
-        self.shared.checkpoints.send_replace(checkpoints);
-        self.shared.damage.send_replace(None);
-        self.shared.room.notify_waiters();
+        self.shared.published.applied.send_replace(applied);
+        self.shared.published.checkpoints.send_replace(checkpoints);
+        self.shared.published.damage.send_replace(None);
+        self.shared.flushes.room.notify_waiters();
         let fs = Arc::clone(self.fs());
         self.run(move || {
             if let Err(error) = old.rows().store().settle() {
@@ -298,12 +300,16 @@ impl State {
         Ok(meta)
     }
 
-    /// Runs `look`, which compares the link `state` with [`Self::store`]. Returns `None` if an
+    /// Runs `compare`, which compares the link `state` with [`Self::store`]. Returns `None` if an
     /// install switched the tables meanwhile, because the two then differ for a good reason.
-    pub(crate) fn unless_switching<R>(&self, look: impl FnOnce() -> Option<R>) -> Option<R> {
-        let switches = || self.shared.switches.load(Ordering::SeqCst);
-        let before = Some(switches()).filter(|count| count % 2 == 0)?;
-        look().filter(|_| switches() == before)
+    pub(crate) fn unless_switching<R>(&self, compare: impl FnOnce() -> Option<R>) -> Option<R> {
+        let switches = || self.shared.installs.switches.load(Ordering::SeqCst);
+        let before = switches();
+        if before % 2 == 1 {
+            return None;
+        }
+        let difference = compare();
+        if switches() == before { difference } else { None }
     }
 
     /// Points the link at the built tables. If the server crashes before the link is durable, the
@@ -322,23 +328,6 @@ impl State {
         files::sync_dir(fs, dir)?;
         files::point(fs, &dir.join("state"), &name)?;
         Ok((store, meta))
-    }
-}
-
-/// Whether entries are skipped, and the last skipped one. See [`State::skip`].
-#[derive(Debug, Default)]
-pub(super) struct Skipping {
-    on: bool,
-    last: Option<LogId>,
-}
-
-impl Skipping {
-    /// Whether to skip the entry.
-    pub(super) fn skip(&mut self, log_id: LogId) -> bool {
-        if self.on {
-            self.last = Some(log_id);
-        }
-        self.on
     }
 }
 

@@ -25,9 +25,11 @@ mod adapter;
 mod apply;
 mod flush;
 mod install;
+mod meters;
 mod positions;
 mod progress;
 mod propose;
+mod published;
 mod replica;
 mod room;
 mod snapshots;
@@ -38,41 +40,43 @@ mod tests;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use quorate_machine::{Checkpoint, Reader, Registry};
+use quorate_machine::{Reader, Registry};
 use quorate_service::Millis;
 use quorate_standby as standby;
-use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 pub use self::adapter::{SnapshotHandle, StateMachine};
-use self::install::Skipping;
+use self::apply::Applying;
+use self::flush::Flushes;
+use self::install::Installs;
 pub use self::install::{Built, INCOMING, NotReplaced};
+pub use self::meters::Activity;
+use self::meters::Meters;
 use self::positions::Positions;
 pub use self::positions::RevisionLocation;
 use self::progress::Progress;
+use self::published::Published;
+pub use self::published::{Applied, EventSink};
 use self::replica::Replica;
 pub use self::room::Peak;
-use self::snapshots::Reading;
+use self::room::Space;
+use self::snapshots::Snapshots;
 use crate::data_size::DataSize;
 use crate::files;
-use crate::fs::{File, FileSystem, Part};
+use crate::fs::{File, FileSystem};
 use crate::log::DeltaLog;
 use crate::medium::Medium;
 use crate::raft_types::{LogId, StoredMembership};
 use crate::ram::Memory;
-use crate::rows::{Classify, Counts, Inventory, SlowReads};
+use crate::rows::{Classify, Counts, Inventory};
 use crate::store::{FlushMeta, Store};
 use crate::task::Blocking;
 
 /// The first count of the keys takes turns with the other work. It runs as long as that has, up to this time.
 const MAX_COUNT_TURN: Duration = Duration::from_millis(10);
-/// From this many commands on, the time of an entry is mostly that of its commands.
-const TIMED_COMMANDS: u64 = 64;
 
 /// The numbers of dirty bytes at which something happens.
 #[derive(Debug, Clone, Copy)]
@@ -94,18 +98,9 @@ impl DirtyLimits {
     }
 }
 
-/// How far this replica has applied.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Applied {
-    /// The last applied log id.
-    pub log_id: Option<LogId>,
-    /// The revision after that entry.
-    pub revision: u64,
-}
-
 /// The position and state hash of a replica, all at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct Summary {
     /// The last applied log id.
     pub applied: Option<LogId>,
     /// The revision after that entry.
@@ -116,27 +111,6 @@ pub struct Standing {
     pub hash: u128,
     /// The size of the rows that are not flushed yet.
     pub dirty_bytes: usize,
-}
-
-/// Whether the work on a replica's state advances.
-#[derive(Debug, Clone, Copy)]
-pub struct Activity {
-    /// Grows with each delta, and each time the state is locked.
-    pub steps: u64,
-    /// Whether the state is locked now.
-    pub is_locked: bool,
-}
-
-/// Receives the events of each entry right after it was applied. See [`State::publish_to`].
-pub trait EventSink: Send + Sync {
-    /// Whether the events of the next entry are wanted. Collecting them costs a copy.
-    fn wants_events(&self) -> bool;
-
-    /// Takes the events of an entry, as encoded blocks ([`quorate_service::events::stored`]).
-    /// `revision` is the one after the entry. With `None`, there may have been events up to this
-    /// revision, and only [`State::read`] has them: nobody wanted them, or a snapshot was
-    /// installed.
-    fn publish(&self, revision: u64, events: Option<&[Vec<u8>]>);
 }
 
 /// The tables as the last flush left them.
@@ -192,6 +166,8 @@ pub struct State {
     shared: Arc<Shared>,
 }
 
+/// Each part belongs to the module that has its job. Their locks are taken in this order: `applying.lock`,
+/// `snapshots.reader`, `flushes.gate`, `replica`.
 struct Shared {
     dir: PathBuf,
     medium: Medium,
@@ -199,52 +175,13 @@ struct Shared {
     log: DeltaLog,
     registry: Registry,
     replica: std::sync::Mutex<Replica>,
-    /// See [`Activity::steps`].
-    steps: AtomicU64,
-    /// See [`State::command_time`], in nanoseconds.
-    command_nanos: AtomicU64,
-    slow_reads: SlowReads,
-    /// Why no snapshot can be written from these tables.
-    damage: watch::Sender<Option<String>>,
-    /// Held while an entry is applied and while the state is replaced.
-    applying: tokio::sync::Mutex<()>,
-    /// While the state is being replaced, entries are skipped and applied later. Apply must not
-    /// wait instead: openraft would neither write entries nor vote.
-    skipping: Mutex<Skipping>,
-    /// The last flush is the next snapshot that openraft builds.
-    offered: AtomicBool,
-    /// Ends the wait of a flush for disk space.
-    is_closing: AtomicBool,
-    /// Held while a snapshot reads the tables, and by an install. It is locked before `gate`.
-    reader: tokio::sync::Mutex<()>,
-    /// Held by a flush, a build and an install.
-    gate: tokio::sync::Mutex<()>,
-    /// Counts up before an install changes the link, and again when `replica` has the new tables.
-    switches: AtomicU64,
-    /// The errors of the builds that could not write their tables.
-    failed_builds: Mutex<Vec<io::Error>>,
-    /// The free bytes that the last build needed besides its file, if it lacked them. Otherwise 0.
-    build_room: AtomicU64,
-    /// Whether the file system has no sparse files, once that has mattered.
-    lacks_holes: OnceLock<bool>,
-    last_flush: Mutex<FlushMeta>,
-    /// How long the last flush took, in milliseconds.
-    flush_ms: AtomicU64,
-    /// When the current write of tables began.
-    writing: Mutex<Option<Instant>>,
-    reading: Mutex<Reading>,
-    applied: watch::Sender<Applied>,
-    /// A copy of [`Reader::permissions`]. Requests compare it without a lock.
-    permissions: AtomicU64,
-    events: OnceLock<Arc<dyn EventSink>>,
-    checkpoints: watch::Sender<Vec<Checkpoint>>,
-    /// Wakes the task that runs the flushes. Apply notifies it when many bytes are dirty.
-    flush_wanted: Notify,
-    /// Wakes apply after a flush, when there is room for dirty rows again.
-    room: Notify,
-    positions: Mutex<Positions>,
-    /// Bytes that snapshots must leave free on the disk.
-    reserve: AtomicU64,
+    applying: Applying,
+    flushes: Flushes,
+    snapshots: Snapshots,
+    installs: Installs,
+    space: Space,
+    published: Published,
+    meters: Meters,
 }
 
 impl State {
@@ -257,11 +194,11 @@ impl State {
         let applied = Applied { log_id: meta.applied, revision: meta.revision };
         applied.log_id.into_iter().for_each(|id| log.note_applied(id));
         let mut replica = Replica::new(registry.clone(), store, meta.clone(), inventory, medium.memory)?;
-        let slow_reads = SlowReads::default();
-        replica.rows_mut().report_to(slow_reads.clone());
+        let meters = Meters::default();
+        replica.rows_mut().report_to(meters.slow_reads.clone());
+        let applying = Applying::at(&applied);
         let checkpoints = replica.checkpoints()?;
-        let permissions = AtomicU64::new(replica.reader().permissions());
-        let positions = Mutex::new(Positions::at(&applied));
+        let published = Published::new(applied, replica.reader().permissions(), checkpoints);
         Ok(Self {
             shared: Arc::new(Shared {
                 dir: dir.to_owned(),
@@ -270,32 +207,13 @@ impl State {
                 log,
                 registry,
                 replica: std::sync::Mutex::new(replica),
-                steps: AtomicU64::new(0),
-                command_nanos: AtomicU64::new(0),
-                slow_reads,
-                damage: watch::Sender::new(None),
-                applying: tokio::sync::Mutex::default(),
-                skipping: Mutex::default(),
-                offered: AtomicBool::new(false),
-                is_closing: AtomicBool::new(false),
-                reader: tokio::sync::Mutex::new(()),
-                gate: tokio::sync::Mutex::new(()),
-                switches: AtomicU64::new(0),
-                failed_builds: Mutex::default(),
-                build_room: AtomicU64::new(0),
-                lacks_holes: OnceLock::new(),
-                last_flush: Mutex::new(meta),
-                flush_ms: AtomicU64::new(0),
-                writing: Mutex::default(),
-                reading: Mutex::default(),
-                applied: watch::Sender::new(applied),
-                permissions,
-                events: OnceLock::new(),
-                checkpoints: watch::Sender::new(checkpoints),
-                flush_wanted: Notify::new(),
-                room: Notify::new(),
-                positions,
-                reserve: AtomicU64::new(0),
+                applying,
+                flushes: Flushes::after(meta),
+                snapshots: Snapshots::default(),
+                installs: Installs::default(),
+                space: Space::default(),
+                published,
+                meters,
             }),
         })
     }
@@ -359,13 +277,13 @@ impl State {
     ///
     /// # Errors
     /// As [`Self::read_hashed`].
-    pub fn standing(&self) -> io::Result<Standing> {
+    pub fn summary(&self) -> io::Result<Summary> {
         let mut replica = self.replica()?;
         let hash = replica.hash()?;
         let dirty_bytes = replica.rows().dirty_bytes();
         let revision = replica.reader().revision();
         let time = replica.reader().time();
-        Ok(Standing { applied: replica.applied().copied(), revision, time, hash, dirty_bytes })
+        Ok(Summary { applied: replica.applied().copied(), revision, time, hash, dirty_bytes })
     }
 
     /// The last applied log id and membership.
@@ -395,41 +313,6 @@ impl State {
         let replica = replica.map_err(|_| io::Error::other("the state is unusable: an apply panicked"))?;
         replica.usable()?;
         Ok(replica)
-    }
-
-    fn step(&self) {
-        self.shared.steps.fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn steps(&self) -> u64 {
-        self.shared.steps.load(Ordering::Relaxed)
-    }
-
-    /// How long a command took to apply, on average in the last entry that had many.
-    pub fn command_time(&self) -> Duration {
-        Duration::from_nanos(self.shared.command_nanos.load(Ordering::Relaxed))
-    }
-
-    fn note_commands(&self, count: u64, took: Duration) {
-        if count >= TIMED_COMMANDS {
-            self.shared.command_nanos.store(took.as_nanos() as u64 / count, Ordering::Relaxed);
-        }
-    }
-
-    /// Looks at the work on the state, without waiting for it.
-    pub fn activity(&self) -> Activity {
-        let is_locked = matches!(self.shared.replica.try_lock(), Err(std::sync::TryLockError::WouldBlock));
-        Activity { steps: self.steps(), is_locked }
-    }
-
-    /// How long commands and queries have waited for slow reads of the tables, in all. Does not wait.
-    pub fn slow_reads(&self) -> Duration {
-        self.shared.slow_reads.total()
-    }
-
-    /// Subscribes to the damage that a snapshot has met in the tables. An install ends it.
-    pub fn damage(&self) -> watch::Receiver<Option<String>> {
-        self.shared.damage.subscribe()
     }
 
     /// Whether both handles share one replica.
@@ -467,83 +350,12 @@ impl State {
         self.shared.medium.blocking
     }
 
-    /// Runs a blocking operation that writes tables.
-    async fn run<R: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> io::Result<R> + Send + 'static,
-    ) -> io::Result<R> {
-        *self.shared.writing.lock() = Some(Instant::now());
-        self.fs().wait(Part::Tables).await;
-        self.run_now(work).await
-    }
-
-    /// Like [`Self::run`], for an operation without a sync. It can hang too.
-    async fn run_now<R: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> io::Result<R> + Send + 'static,
-    ) -> io::Result<R> {
-        self.shared.writing.lock().get_or_insert_with(Instant::now);
-        let result = self.blocking().run(work).await;
-        *self.shared.writing.lock() = None;
-        result?
-    }
-
-    /// How long the current write of tables has taken; `None` if none is running.
-    pub fn write_time(&self) -> Option<Duration> {
-        self.shared.writing.lock().map(|begun| begun.elapsed())
-    }
-
-    /// Subscribes to the position of the last applied entry.
-    pub fn applied(&self) -> watch::Receiver<Applied> {
-        self.shared.applied.subscribe()
-    }
-
-    /// The revision of the permissions, as [`Reader::permissions`] returns it, but without a lock.
-    pub fn permissions(&self) -> u64 {
-        self.shared.permissions.load(Ordering::Acquire)
-    }
-
-    /// From now on, passes the events of each applied entry to `sink`, before [`Self::applied`]
-    /// shows that entry. Only the first call has an effect.
-    pub async fn publish_to(&self, sink: Arc<dyn EventSink>) {
-        let _applying = self.shared.applying.lock().await;
-        self.shared.events.get_or_init(|| sink).publish(self.shared.applied.borrow().revision, None);
-    }
-
-    /// Subscribes to the last checkpoints, oldest first.
-    pub fn checkpoints(&self) -> watch::Receiver<Vec<Checkpoint>> {
-        self.shared.checkpoints.subscribe()
-    }
-
-    /// The position of the last flush.
-    pub fn last_flush(&self) -> FlushMeta {
-        self.shared.last_flush.lock().clone()
-    }
-
-    /// The revision of the last flush.
-    pub fn flushed_revision(&self) -> u64 {
-        self.shared.last_flush.lock().revision
-    }
-
-    /// How long the last flush took.
-    pub fn flush_time(&self) -> Duration {
-        Duration::from_millis(self.shared.flush_ms.load(Ordering::Relaxed))
-    }
-
     /// The size of the rows that are not flushed yet, in bytes.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub fn dirty_bytes(&self) -> io::Result<usize> {
         Ok(self.replica()?.rows().dirty_bytes())
-    }
-
-    /// Waits until a flush should run.
-    pub async fn flush_wanted(&self) {
-        // A notification may be older than the last flush.
-        while !self.replica().is_ok_and(|replica| replica.wants_flush()) {
-            self.shared.flush_wanted.notified().await;
-        }
     }
 
     /// The server's directory.

@@ -107,7 +107,7 @@ impl State {
     }
 
     pub(super) fn positions(&self) -> MutexGuard<'_, Positions> {
-        self.shared.positions.lock()
+        self.shared.applying.positions.lock()
     }
 
     /// Counts the deltas in the entries from `first` up to the known positions.

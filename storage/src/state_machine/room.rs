@@ -1,7 +1,8 @@
 //! How much disk space a replica needs to flush its tables, and to write or install a snapshot of them.
 
 use std::io;
-use std::sync::atomic::Ordering;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::State;
@@ -10,7 +11,7 @@ use crate::fs::Open;
 use crate::rows::Changes;
 use crate::{identity, snapshot};
 
-/// How often a waiting flush looks at the disk.
+/// How often a waiting flush checks the disk.
 const POLL: Duration = Duration::from_millis(250);
 /// The log grows during a flush. So a flush leaves it a quarter of its own need, up to this many bytes.
 const MAX_MARGIN: u64 = 32 << 20;
@@ -31,7 +32,26 @@ impl Peak {
     }
 }
 
+/// What is known about the disk.
+#[derive(Default)]
+pub(super) struct Space {
+    /// Bytes that snapshots must leave free.
+    reserve: AtomicU64,
+    /// Whether the file system has no sparse files, once that has mattered.
+    lacks_holes: OnceLock<bool>,
+}
+
 impl State {
+    /// Sets how many bytes snapshots must leave free on the disk, for the log.
+    pub fn keep_free(&self, bytes: u64) {
+        self.shared.space.reserve.store(bytes, Ordering::Relaxed);
+    }
+
+    /// How many bytes snapshots must leave free on the disk.
+    pub fn reserve(&self) -> u64 {
+        self.shared.space.reserve.load(Ordering::Relaxed)
+    }
+
     /// Estimates the peak for the current rows. Does not use the disk.
     ///
     /// # Errors
@@ -71,7 +91,7 @@ impl State {
             if free < needed && !std::mem::replace(&mut is_reported, true) {
                 tracing::error!(needed, free, "flush waits for disk space, free some");
             }
-            if free < needed && self.shared.is_closing.load(Ordering::Relaxed) {
+            if free < needed && self.shared.flushes.is_closing.load(Ordering::Relaxed) {
                 return Err(io::Error::new(
                     io::ErrorKind::StorageFull,
                     "the disk has no room for the last flush",
@@ -113,7 +133,7 @@ impl State {
 
     /// Whether the file system cannot free a part of a file. The probe is beyond the end of one that never grows.
     fn lacks_holes(&self) -> bool {
-        *self.shared.lacks_holes.get_or_init(|| {
+        *self.shared.space.lacks_holes.get_or_init(|| {
             let file = self.fs().open(&self.dir().join(identity::FILE), Open::WRITE);
             let punched = file.and_then(|file| file.punch_hole(file.size()?, 1));
             punched.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported)

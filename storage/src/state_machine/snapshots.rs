@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_machine::versions::VERSION_6;
 
 use super::install::remove_finished;
@@ -21,6 +21,14 @@ pub(super) struct Reading {
     pub(super) old_rows: Weak<OldRows>,
     /// How long the last one has made progress, until a flush has ended after it.
     pub(super) took: Duration,
+}
+
+/// Lets one snapshot at a time read the tables.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    /// Held while a snapshot reads the tables, and by an install.
+    pub(super) reader: tokio::sync::Mutex<()>,
+    reading: Mutex<Reading>,
 }
 
 impl State {
@@ -56,8 +64,11 @@ impl State {
     /// A restore from the file needs the cluster's id. A peer does not, so an unreadable identity is no failure.
     fn id_for_snapshots(&self) -> io::Result<Option<String>> {
         let is_finalized = self.read(|reader| reader.versions().cluster >= VERSION_6)?;
+        if !is_finalized {
+            return Ok(None);
+        }
         let identity = Identity::read_on(&**self.fs(), self.dir()).ok().flatten();
-        Ok(identity.filter(|_| is_finalized).map(|identity| identity.cluster_id))
+        Ok(identity.map(|identity| identity.cluster_id))
     }
 
     /// Flushes, and runs `read` on the rows of that flush. It may block. Later flushes continue meanwhile, but an
@@ -71,8 +82,8 @@ impl State {
     ) -> io::Result<R> {
         let state = self.clone();
         to_the_end(async move {
-            let _reader = state.shared.reader.lock().await;
-            let gate = state.shared.gate.lock().await;
+            let _reader = state.shared.snapshots.reader.lock().await;
+            let gate = state.shared.flushes.gate.lock().await;
             let meta = state.flush_gated().await?;
             let old_rows = Arc::new(OldRows::new(Arc::clone(state.fs()), state.snapshots_dir()));
             state.reading().old_rows = Arc::downgrade(&old_rows);
@@ -89,7 +100,7 @@ impl State {
     /// Records an error of a read if it means that the tables are damaged.
     fn note_damage(&self, error: &io::Error) {
         if crate::files::is_damage(error)
-            && self.shared.damage.send_replace(Some(error.to_string())).is_none()
+            && self.shared.published.damage.send_replace(Some(error.to_string())).is_none()
         {
             tracing::error!(%error, "tables damaged, no snapshot can be written; fetching another server's copy");
         }
@@ -103,6 +114,6 @@ impl State {
     }
 
     pub(super) fn reading(&self) -> MutexGuard<'_, Reading> {
-        self.shared.reading.lock()
+        self.shared.snapshots.reading.lock()
     }
 }

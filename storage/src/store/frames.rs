@@ -18,8 +18,10 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let found = bytes.first_chunk::<8>()?;
     let length = u64::from_le_bytes(*found) & LENGTH_MASK;
     let (frame, rest) = bytes.split_at_checked(usize::try_from(length + 8).ok()?)?;
-    let rest = rest.strip_prefix(&checksum(frame)).filter(|_| *found == header(length))?;
-    *bytes = rest;
+    if *found != header(length) {
+        return None;
+    }
+    *bytes = rest.strip_prefix(&checksum(frame))?;
     Some(&frame[8..])
 }
 

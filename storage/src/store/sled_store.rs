@@ -417,9 +417,12 @@ mod tests {
 
     fn size(dir: &Path) -> u64 {
         let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
-        let sizes = entries.map(|entry| match entry.file_type().unwrap().is_dir() {
-            true => size(&entry.path()),
-            false => entry.metadata().unwrap().len(),
+        let sizes = entries.map(|entry| {
+            if entry.file_type().unwrap().is_dir() {
+                size(&entry.path())
+            } else {
+                entry.metadata().unwrap().len()
+            }
         });
         sizes.sum()
     }

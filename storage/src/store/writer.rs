@@ -138,9 +138,11 @@ impl Writer {
 
     /// Takes one step of a compaction, on a disk with `free` bytes.
     pub(super) fn compact(self, free: u64, reads: &Reads) -> io::Result<Self> {
-        match Compaction::room(free).filter(|_| self.wants_compaction()) {
-            Some(room) => self.move_values(room)?.pack(room, reads)?.trim_slabs(free, reads),
-            None => Ok(self),
+        match Compaction::room(free) {
+            Some(room) if self.wants_compaction() => {
+                self.move_values(room)?.pack(room, reads)?.trim_slabs(free, reads)
+            }
+            _ => Ok(self),
         }
     }
 

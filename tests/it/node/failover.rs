@@ -12,7 +12,7 @@ async fn the_detector_reports_a_killed_primary_and_no_other_caller_can() {
     let cluster = Cluster::with(Setup::nodes(3).production_timing()).await;
     until_settled(cluster.server("S1")).await;
     let load = Load::start(2, &["hits"], &cluster.client());
-    // On a busy machine, an answer may come too late, and a time-out then decides.
+    // On a busy machine, an answer may come too late, and a timeout then decides.
     cluster
         .until("a notice causes an election", async || {
             let victim = cluster.primary().await;

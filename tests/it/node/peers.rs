@@ -270,7 +270,7 @@ async fn peers_that_have_lost_all_data_return_from_the_archive_twice() {
     until_waits(cluster.server("S1"), "backups does not exist").await;
     fs::create_dir(cluster.dir().join("backups")).expect("a directory");
     until_settled(cluster.server("S1")).await;
-    // After a time-out, the token may exist, so a second command would fail.
+    // After a timeout, the token may exist, so a second command would fail.
     let created = cluster.admin("S1", "token create app --allow *=admin --timeout 30s").await;
     let token = created.expect(0).stdout.trim().to_owned();
     let ca = cluster.cli("node ca --secret-file secret").await.expect(0).stdout;

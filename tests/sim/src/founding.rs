@@ -25,7 +25,7 @@ use crate::world::{self, Broken, Host, Process, Rng, lock, net, pick};
 use crate::{faults, http, liveness};
 
 const ROUNDS: usize = 3;
-/// Far more than the time-outs of TCP, a restart and several elections need together.
+/// Far more than the timeouts of TCP, a restart and several elections need together.
 const BOUND: Duration = Duration::from_secs(40);
 /// The time limit for a write, and the pause after it.
 const WRITE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(50));

@@ -87,7 +87,7 @@ async fn into_reqwest_error(cause: BoxError) -> reqwest::Error {
     Response::from(hyper::Response::new(body)).bytes().await.expect_err("the body is an error")
 }
 
-/// Limits the time of `work`, with the error that the product recognises as a time-out.
+/// Limits the time of `work`, with the error that the product recognises as a timeout.
 async fn within<T, E: From<io::Error>>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,

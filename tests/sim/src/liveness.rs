@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, Machine};
 use crate::world::{Broken, Host, Process, Rng};
 use crate::{agent, faults};
 
-/// Far more than the time-outs of TCP, a restart and several elections need together.
+/// Far more than the timeouts of TCP, a restart and several elections need together.
 const BOUND: Duration = Duration::from_secs(30);
 /// How often the check looks whether the healed machines are still a majority.
 const LOOK: Duration = Duration::from_millis(100);

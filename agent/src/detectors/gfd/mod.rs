@@ -52,9 +52,9 @@ use tokio::time::sleep;
 pub(crate) use self::in_node::InNode;
 use self::metrics::Metrics;
 use super::guard::{Guard, Servers};
-use super::lasting::{LOG_AGAIN, LastingProblem};
+use super::recurring::{LOG_AGAIN, RecurringProblem};
 use super::watchers::{Watcher, Watchers};
-use super::{DetectorError, LOOKS, aligned_interval, beat, keys, listen, terminated, web};
+use super::{CHECKS, DetectorError, aligned_interval, beat, keys, listen, terminated, web};
 use crate::host::{Host, Os};
 
 /// Maximum number of local detectors. Reports of others are rejected.
@@ -300,7 +300,7 @@ impl Gfd {
                 health: Accrual::new(gfd.args.heartbeat, gfd.args.timeout, Instant::now()),
                 direct: None,
                 replica: None,
-                strange: LastingProblem::default(),
+                strange: RecurringProblem::default(),
             };
             watching.run(detector.clone())
         });
@@ -347,7 +347,7 @@ struct Watching {
     /// The server's replica, as the server reported it while its detector does not answer.
     replica: Option<Replica>,
     /// Another process uses the address of the detector or the server.
-    strange: LastingProblem,
+    strange: RecurringProblem,
 }
 
 /// An answer to a heartbeat.
@@ -368,9 +368,9 @@ impl Watching {
             tokio::select! {
                 _ = beats.tick() => self.beat(&lfd, &heard),
                 Some(heard) = answers.recv() => self.heard(heard),
-                () = sleep(self.gfd.args.heartbeat / LOOKS), if self.health.is_late() => {}
+                () = sleep(self.gfd.args.heartbeat / CHECKS), if self.health.is_late() => {}
             }
-            let dead = self.look();
+            let dead = self.check();
             if dead != silent && self.lfd.is_some() {
                 silent = dead;
                 if dead {
@@ -460,21 +460,21 @@ impl Watching {
     }
 
     /// Updates the view, and returns whether the detector is presumed dead.
-    fn look(&mut self) -> bool {
+    fn check(&mut self) -> bool {
         let now = Instant::now();
         // Silence means nothing before the first heartbeat can be sent.
         let urls = self.lfd.iter().chain([&self.server]);
         if urls.filter(|url| self.gfd.client.is_resolving(url)).count() > 0 {
             self.health = Accrual::new(self.gfd.args.heartbeat, self.gfd.args.timeout, now);
         }
-        let health = self.health.look(now);
+        let health = self.health.check(now);
         if health == Health::Alive {
             return false;
         }
         // The server's silence counts from the detector's last answer. If both are gone, both are
         // dead at the same time.
         let direct = self.direct.get_or_insert_with(|| self.health.clone());
-        let state = direct.look(now);
+        let state = direct.check(now);
         // A detector that gets no heartbeats repeats its report. These reports outweigh a silent server.
         // Without this rule, the server would alternate between dead and alive.
         let still_reports = self

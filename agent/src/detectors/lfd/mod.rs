@@ -41,7 +41,7 @@ use self::in_node::{InNode, NodeError};
 use self::metrics::Metrics;
 use self::notice::Notice;
 use super::guard::{Guard, Servers};
-use super::lasting::LastingProblem;
+use super::recurring::RecurringProblem;
 use super::{DetectorError, keys, listen, over_tls, terminated, web};
 use crate::host::{Host, Launcher, Os};
 
@@ -102,7 +102,7 @@ struct Lfd<L: Launcher> {
     /// Lasts until the process has exited.
     stop: Option<Stop>,
     /// Keeps an adoption that fails at each heartbeat from filling the log.
-    adoption_failure: LastingProblem,
+    adoption_failure: RecurringProblem,
     /// The health of the running process; `None` until it answers a heartbeat.
     accrual: Option<Accrual>,
     /// The server's replica, as it reported it.
@@ -241,7 +241,7 @@ pub(crate) async fn serve(
         supervisor,
         process: None,
         stop: None,
-        adoption_failure: LastingProblem::default(),
+        adoption_failure: RecurringProblem::default(),
         accrual: None,
         replica: None,
         notice: None,

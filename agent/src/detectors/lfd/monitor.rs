@@ -17,7 +17,7 @@ use tokio::time::{sleep, sleep_until};
 use super::http::Call;
 use super::in_node::NodeError;
 use super::{Answered, Lfd, LfdArgs};
-use crate::detectors::{LOOKS, aligned_interval, beat};
+use crate::detectors::{CHECKS, aligned_interval, beat};
 use crate::host::{Ended, Launcher, Process};
 
 /// Number of changes of the server's health that `GET /v1/lfd` lists.
@@ -59,7 +59,7 @@ impl<L: Launcher> Lfd<L> {
                     let _ = reply.send(answer);
                 }
                 _ = beats.tick() => self.beat(),
-                () = sleep(self.args.heartbeat / LOOKS), if is_late => {}
+                () = sleep(self.args.heartbeat / CHECKS), if is_late => {}
                 () = &mut terminated => break,
             }
             self.show();
@@ -138,7 +138,7 @@ impl<L: Launcher> Lfd<L> {
 
     /// Publishes the server's current state. Wakes subscribers only when it has changed.
     fn show(&mut self) {
-        let state = self.accrual.as_mut().map_or(Health::Dead, |accrual| accrual.look(Instant::now()));
+        let state = self.accrual.as_mut().map_or(Health::Dead, |accrual| accrual.check(Instant::now()));
         let (incarnation, held) = (self.supervisor.incarnation(), self.supervisor.held());
         let (pid, heartbeats) = (self.process.as_ref().map(Process::pid), self.heartbeats);
         let is_alive = state != Health::Dead;

@@ -1,4 +1,4 @@
-//! Tells the other servers that the primary has exited, so that they need not wait for a time-out.
+//! Tells the other servers that the primary has exited, so that they need not wait for a timeout.
 //!
 //! Only the end of the process counts. A server that is merely silent may still serve lease reads.
 
@@ -33,7 +33,7 @@ impl<L: Launcher> Lfd<L> {
         }
     }
 
-    /// Sends the notice once. A server that misses it waits for its election time-out.
+    /// Sends the notice once. A server that misses it waits for its election timeout.
     pub(super) fn send_notice(&mut self) {
         let Some(Notice { cluster_id, body }) = self.notice.take() else { return };
         tracing::info!(server = self.args.server, term = body.term, "primary exited, notifying the others");

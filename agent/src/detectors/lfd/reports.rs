@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::LfdArgs;
 use super::http::{Heard, Published};
-use crate::detectors::lasting::LastingProblem;
+use crate::detectors::recurring::RecurringProblem;
 use crate::detectors::{aligned_interval, detail};
 
 /// Why a report was not delivered.
@@ -35,7 +35,7 @@ pub(super) async fn run(
     gfd_heard: watch::Receiver<Option<Heard>>,
 ) -> Infallible {
     let mut changes = published.subscribe();
-    let mut problem = LastingProblem::default();
+    let mut problem = RecurringProblem::default();
     loop {
         let sent = send(&args, &client, &mut changes).await;
         let was_refused = published.borrow().refused.is_some();

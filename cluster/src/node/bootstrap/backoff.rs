@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Attempt;
+use super::obstacle::Obstacle;
 
 /// The pause between two rounds grows from the first to the second while nothing changes.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// The same for two attempts to create a replica.
 const ATTEMPT_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
-/// A reason to wait is logged once it has lasted for the first time, and again after each second one.
+/// A reason to wait is logged after 1 s, and then every minute.
 const LOG_TIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 fn pause(since: Instant, (shortest, longest): (Duration, Duration)) -> Duration {
@@ -29,10 +30,13 @@ impl Rounds {
         Self { reason: String::new(), since: Instant::now(), log_at: Instant::now() }
     }
 
-    pub(super) async fn wait(&mut self, reason: String) {
+    pub(super) async fn wait(&mut self, obstacle: &Obstacle) {
+        let reason = obstacle.to_string();
         let now = Instant::now();
         if reason != self.reason {
-            (self.reason, self.since, self.log_at) = (reason, now, self.log_at.min(now + LOG_TIMES.0));
+            self.reason = reason;
+            self.since = now;
+            self.log_at = self.log_at.min(now + LOG_TIMES.0);
         }
         if now >= self.log_at {
             tracing::warn!(reason = self.reason, "this node has no data, waiting for its peers");
@@ -47,7 +51,7 @@ impl Rounds {
 pub(super) struct Backoff {
     first: Option<Instant>,
     /// The cause, and the time of the next attempt.
-    last: Option<(String, Instant)>,
+    last: Option<(Obstacle, Instant)>,
 }
 
 impl Backoff {
@@ -59,9 +63,11 @@ impl Backoff {
         }
     }
 
-    pub(super) fn record(&mut self, cause: &str) {
+    /// Returns the `cause`.
+    pub(super) fn record(&mut self, cause: Obstacle) -> Obstacle {
         let first = *self.first.get_or_insert_with(Instant::now);
-        self.last = Some((cause.to_owned(), Instant::now() + pause(first, ATTEMPT_PAUSES)));
+        self.last = Some((cause.clone(), Instant::now() + pause(first, ATTEMPT_PAUSES)));
+        cause
     }
 }
 
@@ -73,11 +79,11 @@ mod tests {
     async fn a_failure_stands_for_one_second_at_first_and_for_ten_at_most() {
         let mut backoff = Backoff::default();
         let mut pauses = Vec::new();
-        assert_eq!(backoff.check(), Ok(()));
+        assert!(backoff.check().is_ok());
         for _ in 0..20 {
-            backoff.record("no space");
+            backoff.record(Obstacle::OnlyWitnesses);
             let failed = Instant::now();
-            while backoff.check() == Err("no space".to_owned()) {
+            while matches!(backoff.check(), Err(Obstacle::OnlyWitnesses)) {
                 sleep(Duration::from_millis(100)).await;
             }
             pauses.push(failed.elapsed().as_secs());

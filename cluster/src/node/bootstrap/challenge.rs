@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::Bootstrap;
 use super::backups::{Backups, Consent, Restore};
-use super::question::{Case, IF_IT_LIVES};
+use super::obstacle::Obstacle;
+use super::question::Case;
 use crate::message::bootstrap::InitialMember;
 
 /// State kept between two rounds.
@@ -49,12 +50,6 @@ impl Challenge {
     }
 }
 
-/// What the peers wait for, and the text that says so.
-pub(super) enum Delay {
-    Time(String),
-    Person(String),
-}
-
 /// A challenge that the original has not answered.
 pub(super) struct Unanswered {
     pub(super) replaced: Replaced,
@@ -67,14 +62,12 @@ pub(super) struct Unanswered {
 
 impl Unanswered {
     /// Replaces the original, and returns the id of its successor.
-    pub(super) async fn claim(&self, backups: &dyn Backups) -> Result<String, String> {
+    pub(super) async fn claim(&self, backups: &dyn Backups) -> Result<String, Obstacle> {
         let Self { successor, root, decision: Decision { location, action, .. }, .. } = self;
         if let Action::Replace(epoch) = action {
-            if backups.create_epoch(location, root, epoch).await?.owner != *successor {
-                return Err(format!(
-                    "another cluster or site has created epoch {} in {location}",
-                    epoch.number
-                ));
+            let created = backups.create_epoch(location, root, epoch).await.map_err(Obstacle::Location)?;
+            if created.owner != *successor {
+                return Err(Obstacle::EpochTaken { number: epoch.number, location: location.clone() });
             }
             tracing::warn!(location, epoch = epoch.number, successor, "cluster replaced");
         }
@@ -90,18 +83,18 @@ impl Bootstrap {
         backups: &dyn Backups,
         restore: Option<Restore<'_>>,
         members: &[InitialMember],
-        wait: Result<Duration, String>,
+        wait: Result<Duration, Obstacle>,
         challenge: &mut Challenge,
-    ) -> Result<Unanswered, Delay> {
+    ) -> Result<Unanswered, Obstacle> {
         let Challenge { successor, root, open, has_probed, is_confirmation_void } = challenge;
         if !*has_probed {
-            backups.probe().await.map_err(|error| cannot_write(&error))?;
+            backups.probe().await.map_err(Obstacle::Unwritable)?;
             *has_probed = true;
         }
         let waited = wait.as_ref().ok().and_then(|wait| open.waited(*wait, Instant::now()));
         let assumed = Epoch::assumed(restore.map_or("", |restore| &restore.target.end.cluster_id));
         let scheduled_to = restore.and_then(|restore| restore.scheduled_to);
-        let trail = backups.trail(root, &assumed, scheduled_to).await.map_err(Delay::Time)?;
+        let trail = backups.trail(root, &assumed, scheduled_to).await.map_err(Obstacle::Location)?;
         let mut further = Vec::new();
         for location in trail.reached() {
             let known = restore.map_or(0, |restore| restore.target.end.revision);
@@ -117,7 +110,7 @@ impl Bootstrap {
             purpose: Purpose::Restore {
                 is_doubtful: misses_writes || restore.is_some_and(|it| it.has_other_ca),
             },
-            confirmation: confirmation.filter(|_| !*is_confirmation_void),
+            confirmation: if *is_confirmation_void { None } else { confirmation },
             asks,
             time_ms: self.options.clock.wall(),
         };
@@ -140,7 +133,7 @@ impl Bootstrap {
             }
             Action::Challenge(next) => {
                 let created = backups.create_epoch(location, root, next).await;
-                if created.map_err(|error| cannot_write(&error))? == *next {
+                if created.map_err(Obstacle::Unwritable)? == *next {
                     tracing::info!(location, epoch = next.number, cluster = next.owner, "cluster challenged");
                 }
             }
@@ -148,20 +141,10 @@ impl Bootstrap {
             Action::Ask | Action::Skip => {
                 *is_confirmation_void |= !decision.is_partly_blind && trail.reached().next().is_some();
                 let case = Case { challenger: &challenger, decision: &decision, restore, misses_writes };
-                return Err(Delay::Person(case.question(&self.options.info.peer)));
+                return Err(Obstacle::Question(case.question(&self.options.info.peer)));
             }
         }
-        let waiting =
-            || format!("cluster {} may still answer the challenge in {location}. {IF_IT_LIVES}", last.owner);
-        Err(Delay::Time(wait.err().unwrap_or_else(waiting)))
+        wait?;
+        Err(Obstacle::OpenChallenge { cluster: last.owner.clone(), location: location.clone() })
     }
-}
-
-/// A successor that cannot write now could stop a healthy original later, when it can.
-fn cannot_write(error: &str) -> Delay {
-    Delay::Time(format!(
-        "a restore must write to --restore-from, and to the old cluster's own location if it can read that: {error}. \
-         Give the peers write access there, or no access to a location that is lost. For a copy or a rehearsal, use \
-         --clone-from or `quorate cluster restore`, which only read"
-    ))
 }

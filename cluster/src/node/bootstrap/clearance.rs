@@ -13,16 +13,17 @@ use futures_util::future::join_all;
 use quorate_policy::quorum::majority;
 
 use super::Bootstrap;
+use super::obstacle::Obstacle;
 use crate::message::bootstrap::{InitialCluster, Nonce, PeerState};
 use crate::message::{Reply, Request};
 
 impl Bootstrap {
-    /// Returns false if this server must join as a new replica. The error says what it waits for.
+    /// Returns false if this server must join as a new replica.
     pub(super) async fn may_take_place(
         &self,
         initial: &InitialCluster,
         members: &[&String],
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Obstacle> {
         if self.is_cleared.load(Ordering::Relaxed) {
             return Ok(true);
         }
@@ -37,7 +38,7 @@ impl Bootstrap {
         // Up to here, a peer may have left this server out of its count. So only a later commit is a proof.
         self.is_cleared.store(true, Ordering::Relaxed);
         let is_vacant = self.is_vacant(members).await;
-        self.is_cleared.store(is_vacant == Ok(true), Ordering::Relaxed);
+        self.is_cleared.store(matches!(is_vacant, Ok(true)), Ordering::Relaxed);
         is_vacant
     }
 
@@ -52,16 +53,14 @@ impl Bootstrap {
     }
 
     /// Asks the primary, through any of the `members`.
-    async fn is_vacant(&self, members: &[&String]) -> Result<bool, String> {
+    async fn is_vacant(&self, members: &[&String]) -> Result<bool, Obstacle> {
         for peer in members {
             if let Ok(Reply::Vacancy(is_vacant)) = self.call(peer, &Request::Vacancy(self.member.nonce)).await
             {
                 return Ok(is_vacant);
             }
         }
-        Err("this directory is from before the bootstrap, and may be an old copy. It gets a replica when the \
-             other peers have a primary, or all of them answer. Start those that are down"
-            .to_owned())
+        Err(Obstacle::MayBeOldCopy)
     }
 }
 

@@ -44,7 +44,7 @@ impl Holding {
             }
             Ok(Standing::Member(_)) => Self::Replica,
             Ok(Standing::Entering) => Self::Unknown(format!("{peer} is joining a cluster")),
-            Err(cause) => Self::Unknown(cause),
+            Err(cause) => Self::Unknown(cause.to_string()),
         }
     }
 }

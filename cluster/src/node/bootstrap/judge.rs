@@ -1,49 +1,51 @@
-//! Decides from the answers of one round whether a server bootstraps a cluster. Each error says what it waits
-//! for.
+//! Decides from the answers of one round whether a server bootstraps a cluster.
 
 use super::Answers;
+use super::obstacle::{Misfit, Obstacle};
 use crate::message::bootstrap::{Candidate, Origin, Standing, View};
 
 /// Returns all peers if they are empty, and can form one cluster with `own`.
-pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candidate>, String> {
+pub(super) fn all_empty(own: &Candidate, answers: Answers) -> Result<Vec<Candidate>, Obstacle> {
     let mut all = Vec::<Candidate>::new();
     let mut reasons = Vec::new();
     for (peer, answer) in own.peers.iter().zip(answers) {
         match answer {
             Ok(Standing::Empty(other)) => {
-                reasons.extend(misfit(own, &other, &all).map(|cause| format!("{peer} {cause}")));
+                reasons.extend(
+                    misfit(own, &other, &all).map(|misfit| Obstacle::Misfit { peer: peer.clone(), misfit }),
+                );
                 all.push(*other);
             }
             Ok(Standing::Entering | Standing::Member(_)) => {
-                reasons.push(format!("{peer} is founding or joining a cluster"));
+                reasons.push(Obstacle::Entering { peer: peer.clone() });
             }
-            Err(cause) => reasons.push(cause),
+            Err(cause) => reasons.push(cause.into()),
         }
     }
     if !reasons.is_empty() {
-        return Err(reasons.join("; "));
+        return Err(Obstacle::Several(reasons));
     }
     if all.iter().all(|other| other.wait != own.wait) {
-        return Err("all peers are empty, and this node is not one of --peers, so it only joins".to_owned());
+        return Err(Obstacle::NotAPeer);
     }
     if all.iter().all(|other| other.member.info.witness) {
-        return Err("all peers are witnesses, but a cluster needs a data server".to_owned());
+        return Err(Obstacle::OnlyWitnesses);
     }
     Ok(all)
 }
 
 /// Says why `other` cannot bootstrap a cluster with `own` and with the `earlier` peers.
-fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<String> {
+fn misfit(own: &Candidate, other: &Candidate, earlier: &[Candidate]) -> Option<Misfit> {
     if other.peers != own.peers {
-        Some(format!("has other --peers: {}", other.peers.join(",")))
+        Some(Misfit::Peers(other.peers.clone()))
     } else if other.clones != own.clones {
-        Some("differs in --clone-from".to_owned())
+        Some(Misfit::Clones)
     } else if other.versions != own.versions {
-        Some("runs another version of the program".to_owned())
+        Some(Misfit::Version)
     } else if earlier.iter().any(|it| it.member.nonce == other.member.nonce) {
-        Some("is the same node as another peer, or has a copy of its data directory".to_owned())
+        Some(Misfit::Nonce)
     } else if earlier.iter().any(|it| it.member.info.name == other.member.info.name) {
-        Some(format!("has the name {}, as another peer does; set --name", other.member.info.name))
+        Some(Misfit::Name(other.member.info.name.clone()))
     } else {
         None
     }
@@ -66,35 +68,36 @@ pub(super) fn may_bootstrap(
     view: &View,
     all: &[Candidate],
     agreement: Agreement,
-) -> Result<(), String> {
+) -> Result<(), Obstacle> {
     let key = |origin: &Origin| {
         (origin.cluster_id.clone(), (agreement == Agreement::Revision).then_some(origin.revision))
     };
     let flag = if own.clones { "--clone-from or --restore-from" } else { "--restore-from" };
-    let origin = view.origin.as_ref().map_err(|cause| format!("cannot read {flag}: {cause}"))?;
-    let disagreement = |(peer, other): (&String, &Candidate)| match other
-        .view
-        .as_ref()
-        .filter(|theirs| theirs.waits == view.waits)
-        .map(|theirs| &theirs.origin)
-    {
-        None => Some(format!("{peer} has not reached all peers yet")),
-        Some(Err(cause)) => Some(format!("{peer} cannot read {flag}: {cause}")),
-        Some(Ok(theirs)) => (theirs.as_ref().map(key) != origin.as_ref().map(key)).then(|| {
-            let theirs = describe(theirs.as_ref());
-            let ours = describe(origin.as_ref());
-            format!("{peer} finds {theirs} at {flag}, but this node finds {ours}")
-        }),
+    let origin = view.origin.as_ref().map_err(|cause| Obstacle::Unreadable { flag, cause: cause.clone() })?;
+    let disagreement = |(peer, other): (&String, &Candidate)| {
+        let peer = peer.clone();
+        let current = other.view.as_ref().filter(|theirs| theirs.waits == view.waits);
+        match current.map(|theirs| &theirs.origin) {
+            None => Some(Obstacle::NoView { peer }),
+            Some(Err(cause)) => Some(Obstacle::UnreadableAt { peer, flag, cause: cause.clone() }),
+            Some(Ok(theirs)) if theirs.as_ref().map(key) == origin.as_ref().map(key) => None,
+            Some(Ok(theirs)) => Some(Obstacle::OtherBackups {
+                peer,
+                flag,
+                theirs: describe(theirs.as_ref()),
+                ours: describe(origin.as_ref()),
+            }),
+        }
     };
     let reasons = Vec::from_iter(own.peers.iter().zip(all).filter_map(disagreement));
     if !reasons.is_empty() {
-        return Err(reasons.join("; "));
+        return Err(Obstacle::Several(reasons));
     }
     match own.peers.iter().zip(all).min_by_key(|(_, other)| other.member.nonce) {
-        Some((peer, founder)) if founder.wait != own.wait => Err(founder
-            .question
-            .clone()
-            .unwrap_or_else(|| format!("{peer} founds the cluster; if that lasts, its log says why"))),
+        Some((peer, founder)) if founder.wait != own.wait => match &founder.question {
+            Some(question) => Err(Obstacle::Question(question.clone())),
+            None => Err(Obstacle::OtherFounder { peer: peer.clone() }),
+        },
         _ => Ok(()),
     }
 }
@@ -139,7 +142,7 @@ mod tests {
     }
 
     /// Three peers that agree, after `change`. Returns the judgment of the one at `own`.
-    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<(), String> {
+    fn judged(own: usize, change: impl Fn(&mut [Candidate; 3])) -> Result<(), Obstacle> {
         let view = View { waits: vec![WaitId(1), WaitId(2), WaitId(3)], origin: Ok(None) };
         let mut all = peers(&view);
         let own = all[own].clone();
@@ -175,7 +178,7 @@ mod tests {
             |all| set_origin(&mut all[2], Ok(Some(Origin { cluster_id: "x".to_owned(), revision: 7 }))),
         ];
         for (number, change) in changes.into_iter().enumerate() {
-            let reason = judged(0, change).unwrap_err();
+            let reason = judged(0, change).unwrap_err().to_string();
             assert!(reason.split("; ").any(|it| it.starts_with("c ")), "{number}: {reason}");
         }
         assert!(judged(0, |all| all[0].wait = WaitId(9)).is_err(), "this node is not listed");

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::backups::{LastState, Target};
 use super::challenge::Challenge;
-use super::question::IF_IT_LIVES;
+use super::obstacle::Obstacle;
 use super::{ASK, Bootstrap};
 use crate::message::bootstrap::InitialMember;
 use crate::message::{Reply, Request};
@@ -57,13 +57,9 @@ impl Observation {
 
 impl Bootstrap {
     /// Returns the fork, without its ended tokens.
-    pub(super) fn fork(&self, target: &Target, original: &LastState) -> Result<Fork, String> {
+    pub(super) fn fork(&self, target: &Target, original: &LastState) -> Result<Fork, Obstacle> {
         if target.is_clone && self.authority().is_some_and(|own| original.authorities.contains(own)) {
-            return Err(
-                "a clone needs its own secret, but this is the original's. Replace it with the output of \
-                        `quorate node secret`"
-                    .to_owned(),
-            );
+            return Err(Obstacle::SameSecret);
         }
         Ok(Fork {
             role: if target.is_clone { Role::Clone } else { Role::Successor },
@@ -88,7 +84,7 @@ impl Bootstrap {
         listed: Instant,
         members: &[InitialMember],
         seen: &mut Observation,
-    ) -> Result<Duration, String> {
+    ) -> Result<Duration, Obstacle> {
         if target.end.revision > std::mem::replace(&mut seen.revision, target.end.revision) {
             seen.note_life();
         }
@@ -108,11 +104,8 @@ impl Bootstrap {
             .zip(answers)
             .find(|(_, answer)| answer.is_some_and(|has_primary| has_primary || !has_all_voters));
         if let Some((old, _)) = alive {
-            let reason = format!(
-                "cluster {id} is not lost: {} answers at {}. {IF_IT_LIVES}. If it has lost its majority, run \
-                 `quorate recover plan` there",
-                old.name, old.peer
-            );
+            let reason =
+                Obstacle::OriginalAnswers { cluster: id, name: old.name.clone(), peer: old.peer.clone() };
             seen.note_life();
             return Err(reason);
         }
@@ -122,10 +115,7 @@ impl Bootstrap {
             (false, true) => (SHORT_WAIT, "its members may have moved"),
         };
         if listed < seen.silent_since + needed {
-            return Err(format!(
-                "cluster {id} may still run: {cause}. The restore begins when it has been silent for {} s. {IF_IT_LIVES}",
-                needed.as_secs()
-            ));
+            return Err(Obstacle::OriginalMayRun { cluster: id, cause, secs: needed.as_secs() });
         }
         Ok(needed)
     }

@@ -17,6 +17,7 @@ mod clocks;
 mod holding;
 mod judge;
 mod loss;
+mod obstacle;
 mod question;
 mod replica;
 
@@ -41,11 +42,12 @@ use tokio::time::Instant;
 use self::backoff::{Backoff, Rounds};
 use self::backups::Restore;
 pub use self::backups::{Backups, Consent, Found, LastState, Target};
-use self::challenge::{Challenge, Delay};
+use self::challenge::Challenge;
 pub use self::clocks::majority_time;
 pub use self::holding::Holding;
 use self::judge::Agreement;
 use self::loss::Observation;
+use self::obstacle::Obstacle;
 use super::directory::bootstrap_files::BootstrapFiles;
 use super::directory::join::{self, Proof};
 use super::directory::open::StartError;
@@ -59,7 +61,7 @@ use crate::message::bootstrap::{
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
 use crate::transport::frame::{NO_CLUSTER, Route};
-use crate::transport::lane::{CallError, Lane};
+use crate::transport::lane::{AskError, CallError, Lane};
 use crate::transport::server::{self, Handler, Local, hex};
 use crate::transport::tls::{PeerAcceptor, TlsDial};
 use crate::transport::{Dial, Listen};
@@ -82,11 +84,11 @@ pub struct Bootstrap {
 }
 
 /// The standing of each peer, or why it has not answered, in the order of their addresses.
-type Answers = Vec<Result<Standing, String>>;
+type Answers = Vec<Result<Standing, AskError>>;
 
 /// What this server knows of the cluster that it may replace.
 #[derive(Default)]
-struct Seen {
+struct Original {
     with_backups: Option<Observation>,
     without_backups: Option<Challenge>,
 }
@@ -168,7 +170,7 @@ impl Bootstrap {
         let mut own = self.begin_wait()?;
         let mut rounds = Rounds::new();
         let mut backoff = Backoff::default();
-        let mut seen = Seen::default();
+        let mut seen = Original::default();
         loop {
             if let Some(keyring) = &self.keyring {
                 keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
@@ -188,7 +190,7 @@ impl Bootstrap {
                     }
                     Err(reason) => {
                         self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
-                        rounds.wait(reason).await;
+                        rounds.wait(&reason).await;
                         continue;
                     }
                 }
@@ -196,7 +198,7 @@ impl Bootstrap {
             let Err(reason) = attempt else { return Ok(()) };
             own = self.begin_wait()?;
             self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
-            rounds.wait(reason).await;
+            rounds.wait(&reason).await;
         }
     }
 
@@ -221,7 +223,7 @@ impl Bootstrap {
         join_all(self.options.join.iter().map(|peer| self.ask(peer, self.member.nonce))).await
     }
 
-    async fn ask(&self, peer: &str, nonce: Nonce) -> Result<Standing, String> {
+    async fn ask(&self, peer: &str, nonce: Nonce) -> Result<Standing, AskError> {
         // Behind NAT, a machine may not reach its own address.
         if peer == self.options.info.peer {
             return Ok(self.standing.borrow().clone());
@@ -248,9 +250,9 @@ impl Bootstrap {
         &self,
         own: &mut Candidate,
         answers: Answers,
-        seen: &mut Seen,
+        seen: &mut Original,
         backoff: &mut Backoff,
-    ) -> Result<InitialCluster, String> {
+    ) -> Result<InitialCluster, Obstacle> {
         own.view = None;
         own.question = None;
         let candidates = judge::all_empty(own, answers)?;
@@ -269,7 +271,7 @@ impl Bootstrap {
         judge::may_bootstrap(own, &view, &candidates, Agreement::Cluster)?;
         backoff.check()?;
         let members = Vec::from_iter(candidates.iter().map(|candidate| candidate.member.clone()));
-        let (backups, target) = match (self.backups.as_deref(), found?) {
+        let (backups, target) = match (self.backups.as_deref(), found.map_err(Obstacle::Location)?) {
             (Some(backups), Found::Backups(target)) => (backups, target),
             (Some(backups), Found::Epochs { root }) => {
                 seen.without_backups.take_if(|earlier| !earlier.is_in(&root));
@@ -278,7 +280,8 @@ impl Bootstrap {
                 // Nothing says who its voters were, so only a person is other evidence.
                 let wait = if backups.consent().confirmation.is_some() { SHORT_WAIT } else { LONG_WAIT };
                 let unanswered = self.challenge(backups, None, &members, Ok(wait), challenge).await;
-                let cluster_id = unanswered.map_err(|delay| announce(delay, own))?.claim(backups).await?;
+                let cluster_id =
+                    unanswered.inspect_err(|obstacle| announce(obstacle, own))?.claim(backups).await?;
                 return Ok(InitialCluster { cluster_id, ..self.initial_cluster(members, None) });
             }
             _ => return Ok(self.initial_cluster(members, None)),
@@ -287,7 +290,10 @@ impl Bootstrap {
             Some(earlier) => seen.with_backups.insert(earlier),
             None => {
                 tracing::info!(cluster = target.end.cluster_id, "reading the backups");
-                let state = backups.inspect(&target).await.inspect_err(|cause| backoff.record(cause))?;
+                let state = backups
+                    .inspect(&target)
+                    .await
+                    .map_err(|cause| backoff.record(Obstacle::Location(cause)))?;
                 seen.with_backups.insert(Observation::new(&target, state, listed))
             }
         };
@@ -307,19 +313,22 @@ impl Bootstrap {
             has_other_ca: self.authority() != seen.state.authorities.first(),
         };
         let unanswered = self.challenge(backups, Some(restore), &members, wait, &mut seen.challenge).await;
-        let unanswered = unanswered.map_err(|delay| announce(delay, own))?;
+        let unanswered = unanswered.inspect_err(|obstacle| announce(obstacle, own))?;
         judge::may_bootstrap(own, &view, &candidates, Agreement::Revision)?;
         fork.ended_tokens = backups
             .ended_tokens(&target, &unanswered.further)
             .await
-            .inspect_err(|cause| backoff.record(cause))?;
+            .map_err(|cause| backoff.record(Obstacle::Location(cause)))?;
         // An earlier state may name a former destination, which the next restore would not read.
         if target.origin != target.end {
             initial.commands.extend(seen.state.schedule.iter().cloned());
         }
-        initial.cluster_id = unanswered.claim(backups).await.inspect_err(|cause| backoff.record(cause))?;
+        initial.cluster_id = unanswered.claim(backups).await.map_err(|obstacle| backoff.record(obstacle))?;
         // Without the record of --at, a second loss before the first backup would undo the way back in time.
-        backups.record(&initial.cluster_id, &target).await.inspect_err(|cause| backoff.record(cause))?;
+        backups
+            .record(&initial.cluster_id, &target)
+            .await
+            .map_err(|cause| backoff.record(Obstacle::Location(cause)))?;
         let mut replaced = unanswered.replaced;
         replaced.clusters.extend_from_slice(&seen.state.replaced.clusters);
         replaced.locations.extend_from_slice(&seen.state.replaced.locations);
@@ -336,12 +345,11 @@ impl Bootstrap {
                 Ok(Reply::ClusterId(id)) => {
                     drop(clusters.insert(id, format!("{peer} is in cluster {}", hex(&id))))
                 }
-                _ => return Err(format!("{peer} does not name its cluster")),
+                _ => return Err(Obstacle::UnknownCluster { peer: (*peer).clone() }),
             }
         }
         if clusters.len() > 1 {
-            let clusters = Vec::from_iter(clusters.into_values()).join(", but ");
-            return Err(format!("{clusters}. Correct --peers, or stop the nodes of the wrong cluster"));
+            return Err(Obstacle::SeveralClusters { memberships: clusters.into_values().collect() });
         }
         Ok(())
     }
@@ -358,7 +366,7 @@ impl Bootstrap {
                     initial = initial.or(offered);
                 }
                 Ok(_) => {}
-                Err(cause) => causes.push(cause),
+                Err(cause) => causes.push(cause.into()),
             }
         }
         if let Err(cause) = self.check_one_cluster(&members).await {
@@ -377,7 +385,7 @@ impl Bootstrap {
                 Ok(false) => {}
                 Err(cause) => {
                     causes.push(cause);
-                    return Ok(Err(causes.join("; ")));
+                    return Ok(Err(Obstacle::Several(causes)));
                 }
             }
             node_disk::check_new_on(&*self.options.medium.fs, &self.options.dir)?;
@@ -387,19 +395,18 @@ impl Bootstrap {
             match join::attempt(&self.options, &proofs, peer, None).await? {
                 Ok(admission) => return Ok(Ok(join::create(&self.options, admission).await?)),
                 Err(failure) => {
-                    causes.push(format!("the cluster of {peer} does not admit this node: {}", failure.cause))
+                    causes.push(Obstacle::NotAdmitted { peer: peer.clone(), cause: failure.cause })
                 }
             }
         }
-        Ok(Err(causes.join("; ")))
+        Ok(Err(Obstacle::Several(causes)))
     }
 }
 
-/// Returns the reason for the wait. The other peers repeat a question.
-fn announce(delay: Delay, own: &mut Candidate) -> String {
-    match delay {
-        Delay::Time(reason) => reason,
-        Delay::Person(question) => own.question.insert(question).clone(),
+/// Lets the other peers repeat a question.
+fn announce(obstacle: &Obstacle, own: &mut Candidate) {
+    if let Obstacle::Question(question) = obstacle {
+        own.question = Some(question.clone());
     }
 }
 
@@ -416,16 +423,15 @@ fn notice_in(peers: &[String], answers: &Answers) -> Option<String> {
 }
 
 /// Reads the answer of `peer` to [`Request::Standing`].
-fn standing_in(answer: Result<Reply, CallError>, peer: &str) -> Result<Standing, String> {
-    match answer {
-        Ok(Reply::Standing(standing)) => Ok(standing),
-        Ok(_) => Err(format!("{peer} sent a reply of the wrong type")),
-        Err(error) => Err(error.to_string()),
+fn standing_in(answer: Result<Reply, CallError>, peer: &str) -> Result<Standing, AskError> {
+    match answer? {
+        Reply::Standing(standing) => Ok(standing),
+        _ => Err(AskError::WrongReply { peer: peer.to_owned() }),
     }
 }
 
 /// An attempt to get a replica, or why it has failed.
-type Attempt = Result<(), String>;
+type Attempt = Result<(), Obstacle>;
 
 /// Answers the peers of an empty server.
 struct Answering {

@@ -16,6 +16,7 @@ use quorate_storage::raft_types::NodeId;
 
 use super::backoff::Backoff;
 use super::backups::Target;
+use super::obstacle::Obstacle;
 use super::{Attempt, Bootstrap};
 use crate::founding::secure_with;
 use crate::message::bootstrap::{InitialCluster, InitialMember, Origin};
@@ -88,8 +89,7 @@ impl Bootstrap {
         let node_id = self
             .create(initial)
             .await
-            .map_err(|error| format!("cannot create this node's replica: {error}"))
-            .inspect_err(|cause| backoff.record(cause))?;
+            .map_err(|error| backoff.record(Obstacle::NotCreated { cause: error.to_string() }))?;
         sometimes::INITIAL_MEMBER.reach();
         let (restored_cluster, restored_revision) =
             origin.as_ref().map(|it| (&it.cluster_id, it.revision)).unzip();

@@ -267,9 +267,10 @@ impl Fencing {
         let primary = self.core.name_of(leader_of(&reversion.evidence.vote));
         let who = format!("{} (node {id})", self.core.name_of(id));
         let what = describe(&reversion.evidence, &who, &primary);
-        let next = match reversion.fenced {
-            true => "It is fenced and has stopped",
-            false => "The primary sends it no more entries and asks it to stop",
+        let next = if reversion.fenced {
+            "It is fenced and has stopped"
+        } else {
+            "The primary sends it no more entries and asks it to stop"
         };
         format!(
             "{what}. {next}. Start it with --rejoin, so that it joins as a new replica; a local fault \

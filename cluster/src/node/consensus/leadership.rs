@@ -43,6 +43,25 @@ pub(crate) struct Leadership {
     pub(crate) reports: Arc<Reports>,
 }
 
+/// Why a server cannot become the primary. The text follows its name.
+#[derive(Debug, thiserror::Error)]
+enum Unfit {
+    #[error("is no longer a member")]
+    NoMember,
+    #[error("does not answer")]
+    Silent,
+    #[error("is not ready")]
+    NotReady,
+    #[error("has a disk that hangs or is full")]
+    BadDisk,
+    #[error("is short of disk space, too")]
+    DiskLow,
+    #[error("has a state that differs from the majority's at checkpoint {checkpoint}")]
+    Differs { checkpoint: u64 },
+    #[error("has a log that ends at entry {last}, although it acknowledged entry {acknowledged}")]
+    LostEntries { last: u64, acknowledged: u64 },
+}
+
 impl Leadership {
     /// Transfers leadership to `name`, or to the best voter if the name is empty, and waits until
     /// it has arrived. A witness cannot be named: it leads only when it alone has all committed
@@ -132,12 +151,12 @@ impl Leadership {
                     Err(why) => why,
                     Ok(_) if named.is_empty() && self.has_bad_disk(target).await => {
                         last_resort.get_or_insert(target);
-                        "has a disk that hangs or is full".to_owned()
+                        Unfit::BadDisk
                     }
                     Ok(status) if status.ready => return Ok(target),
                     Ok(_) => {
                         second_choice.get_or_insert(target);
-                        "is not ready".to_owned()
+                        Unfit::NotReady
                     }
                 };
                 unfit.insert(target, why);
@@ -148,9 +167,10 @@ impl Leadership {
             }
             if Instant::now() >= patience {
                 // Two servers with bad disks must not pass the role back and forth.
-                let last_resort =
-                    last_resort.filter(|_| self.reports.own().is_sound() || self.lifecycle.is_stuck());
-                return last_resort.ok_or_else(|| self.no_target(name, named, &unfit));
+                return match last_resort {
+                    Some(target) if self.reports.own().is_sound() || self.lifecycle.is_stuck() => Ok(target),
+                    _ => Err(self.no_target(name, named, &unfit)),
+                };
             }
             sleep(RETRY_PAUSE).await;
             // Their status may have been outdated, so ask them again.
@@ -165,32 +185,29 @@ impl Leadership {
     }
 
     /// Asks a server for its status, and fails with the reason if it could not serve as the primary.
-    async fn examine(&self, id: NodeId) -> std::result::Result<NodeStatus, String> {
+    async fn examine(&self, id: NodeId) -> std::result::Result<NodeStatus, Unfit> {
         // openraft's metrics may lag by some entries, so use what the server has acknowledged.
         let term = self.core.metrics.borrow_watched().current_term;
         let acknowledged = self.core.acknowledged.upto(id, term);
-        let info = self.core.member(id).ok_or("is no longer a member")?;
+        let info = self.core.member(id).ok_or(Unfit::NoMember)?;
         let Ok(status) = self.lanes.status_within(id, &info, self.reports.patience_for(id)).await else {
-            return Err("does not answer".to_owned());
+            return Err(Unfit::Silent);
         };
         if status.disk_low && self.admission.disk.is_low() && !self.lifecycle.is_stuck() {
-            return Err("is short of disk space, too".to_owned());
+            return Err(Unfit::DiskLow);
         }
         if let Some(checkpoint) = status.differs_at {
-            return Err(format!("has a state that differs from the majority's at checkpoint {checkpoint}"));
+            return Err(Unfit::Differs { checkpoint });
         }
         if status.last_log < acknowledged {
-            return Err(format!(
-                "has a log that ends at entry {}, although it acknowledged entry {acknowledged}",
-                status.last_log
-            ));
+            return Err(Unfit::LostEntries { last: status.last_log, acknowledged });
         }
         Ok(status)
     }
 
     /// Returns the live voter with the smallest lag that is not `unfit`: one of `named`, or any
     /// data server if `named` is empty.
-    fn best_target(&self, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, String>) -> Option<NodeId> {
+    fn best_target(&self, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, Unfit>) -> Option<NodeId> {
         let matched = self.core.matched();
         let eligible = |id: &NodeId| {
             *id != self.core.id
@@ -202,7 +219,7 @@ impl Leadership {
     }
 
     /// The error when no server can take over leadership. It names the reasons.
-    fn no_target(&self, name: &str, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, String>) -> NodeError {
+    fn no_target(&self, name: &str, named: &BTreeSet<NodeId>, unfit: &BTreeMap<NodeId, Unfit>) -> NodeError {
         let text = if name.is_empty() {
             let others: String =
                 unfit.iter().map(|(id, why)| format!(" {} {why}.", self.core.name_of(*id))).collect();

@@ -2,7 +2,7 @@
 //!
 //! Each voter that gets the notice compares its log with those of the others. The best one stands for
 //! election as in a transfer of leadership, which lifts the dead primary's lease. In any other case,
-//! the election time-outs decide.
+//! the election timeouts decide.
 //!
 //! Invariant: a notice names the leader of one term, and leads at most to a candidacy for the next.
 //! A restarted server never leads in its old term, so a late notice cannot lift a valid lease.

@@ -31,8 +31,8 @@ impl FileWatch {
     /// waits.
     pub(crate) async fn lost(&self) -> Option<Failure> {
         let presence = Arc::clone(&self.presence);
-        let looking = move || presence.lock().lost();
-        let lost = self.state.blocking().run(looking).await.ok()??;
+        let check = move || presence.lock().lost();
+        let lost = self.state.blocking().run(check).await.ok()??;
         let cause = format!(
             "{lost}. This server has stopped acknowledging writes, because they would be lost when this \
              process ends. If the directory was moved, move it back and start this server again. If it is \

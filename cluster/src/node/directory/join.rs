@@ -297,15 +297,16 @@ pub(crate) async fn create(options: &NodeOptions, admission: Admission) -> Resul
     };
     node_disk::create_on(&options.medium, &options.dir, &identity, None).await?;
     let Identity { name, node_id, cluster_id, .. } = &identity;
-    let (role, hint) = match options.info.witness {
-        true => ("witness", "it gets a vote while there are at most two data servers".to_owned()),
-        false => (
+    let (role, hint) = if options.info.witness {
+        ("witness", "it gets a vote while there are at most two data servers".to_owned())
+    } else {
+        (
             "learner",
             format!(
                 "the replication manager promotes it; without one, run: quorate cluster promote {}",
                 shell::last(name)
             ),
-        ),
+        )
     };
     tracing::info!(%name, node_id, cluster = %cluster_id, role, hint, "joined the cluster");
     Ok(())
@@ -313,7 +314,10 @@ pub(crate) async fn create(options: &NodeOptions, admission: Admission) -> Resul
 
 /// Parses a cluster id of 32 hexadecimal digits; returns `None` for any other text.
 pub fn parse_cluster_id(text: &str) -> Option<ClusterId> {
-    u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32).map(u128::to_be_bytes)
+    if text.len() != 32 {
+        return None;
+    }
+    u128::from_str_radix(text, 16).ok().map(u128::to_be_bytes)
 }
 
 /// Checks that `name` is valid as a server's name.

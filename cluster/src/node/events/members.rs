@@ -66,7 +66,8 @@ impl Before {
         for (id, (name, fault)) in &self.members {
             let why = fault.as_deref().unwrap_or("an operator or the manager asked for it");
             let loses_vote = self.voters.contains(id) && !voters.contains(id);
-            match gain.as_ref().filter(|_| loses_vote) {
+            let replacement = if loses_vote { gain.as_ref() } else { None };
+            match replacement {
                 Some(new) if new == name => {
                     record(*id, "replaced", name, "it has joined again as a new replica")
                 }

@@ -31,12 +31,15 @@ impl Node {
     /// # Errors
     /// When this server was removed, and so no longer gets events.
     pub fn events(&self, cursor: Option<Cursor>) -> Result<EventPage, NodeError> {
-        self.parts.core.removed_error().map_or_else(|| Ok(self.parts.journal.page(cursor, usize::MAX)), Err)
+        self.parts
+            .core
+            .removed_error()
+            .map_or_else(|| Ok(self.parts.events.journal.page(cursor, usize::MAX)), Err)
     }
 
     /// Records something that this server has done. `kind` is a word of the HTTP API.
     pub fn record_event(&self, kind: &str, cause: &str) {
         let id = EventId::new(format!("{kind}{}", self.node_id()), self.wall(), Phase::Begin);
-        self.parts.journal.record_own(id, kind, cause);
+        self.parts.events.journal.record_own(id, kind, cause);
     }
 }

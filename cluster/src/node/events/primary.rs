@@ -137,9 +137,10 @@ impl Elections {
         if !journal.has(&EventId::new(&*subject, episode, Phase::End)) {
             return;
         }
-        let cause = match primary.id == journal.core.id {
-            true => "it reaches a majority of the voters again".to_owned(),
-            false => format!("{} hears it again", journal.core.info.name),
+        let cause = if primary.id == journal.core.id {
+            "it reaches a majority of the voters again".to_owned()
+        } else {
+            format!("{} hears it again", journal.core.info.name)
         };
         let id = EventId::new(subject, episode.saturating_add(1), Phase::Begin);
         journal.record(id, "primary_back", &journal.core.name_of(primary.id), &cause);
@@ -153,10 +154,10 @@ pub(crate) async fn watch(elections: Arc<Elections>) {
     // For how long there has been no primary, and whether that is recorded.
     let mut missing = Duration::ZERO;
     let mut is_lost = false;
-    let mut looked = Instant::now();
+    let mut polled = Instant::now();
     loop {
         // Time in which this process was paused does not count.
-        let passed = std::mem::replace(&mut looked, Instant::now()).elapsed().min(POLL);
+        let passed = std::mem::replace(&mut polled, Instant::now()).elapsed().min(POLL);
         if let Some(primary) = elections.working() {
             if last != Some(primary) {
                 unrecorded.take().into_iter().for_each(|earlier| elections.record_election(earlier));

@@ -40,7 +40,7 @@ impl Gauges {
     ) {
         loop {
             core.pace(2 * POLL).await;
-            admission.disk.look();
+            admission.disk.measure();
             // If the state cannot be read, the server stops anyway.
             let backlog =
                 state.dirty_bytes().unwrap_or(0) as u64 * 100 / state.dirty_limits().overloaded as u64;

@@ -66,14 +66,14 @@ impl Monitor {
     pub(crate) async fn run(self) {
         let core = &self.core;
         let mut history = History::default();
-        let mut looked = Instant::now();
+        let mut polled = Instant::now();
         let mut elected = 0;
         let stepping_down = Fuse::terminated();
         tokio::pin!(stepping_down);
         loop {
             // A pause of the whole process proves nothing.
-            let passed = std::mem::replace(&mut looked, Instant::now()).elapsed().min(2 * POLL);
-            let view = self.look(&mut history, passed);
+            let passed = std::mem::replace(&mut polled, Instant::now()).elapsed().min(2 * POLL);
+            let view = self.sample(&mut history, passed);
             let mut decision = decide(&view, &history.recent);
             self.remember(&mut history, &view, &decision, passed);
             if let Some((successor, cause)) = decision.hand_over
@@ -97,7 +97,7 @@ impl Monitor {
         }
     }
 
-    fn look(&self, history: &mut History, passed: Duration) -> View {
+    fn sample(&self, history: &mut History, passed: Duration) -> View {
         let Self { core, state, .. } = self;
         let activity = state.activity();
         let steps = std::mem::replace(&mut history.steps, activity.steps);
@@ -165,10 +165,13 @@ impl Monitor {
 
     fn remember(&self, history: &mut History, view: &View, decision: &HealthDecision, passed: Duration) {
         let recent = &mut history.recent;
-        let causes = decision.causes.iter().filter(|_| self.core.is_leader() && view.hears_primary);
         let lasted =
             |cause: &Cause| (*cause, recent.lasted.get(cause).map_or(Duration::ZERO, |it| *it + passed));
-        recent.lasted = causes.map(lasted).collect();
+        if self.core.is_leader() && view.hears_primary {
+            recent.lasted = decision.causes.iter().map(lasted).collect();
+        } else {
+            recent.lasted.clear();
+        }
         recent.leaderless = if view.hears_primary { Duration::ZERO } else { recent.leaderless + passed };
         let committed = self.core.committed();
         let is_stalled = decision.causes.contains(&Cause::HungSync);

@@ -46,6 +46,7 @@ use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::raft_network::snapshot_limit;
+use crate::transport::lane::AskError;
 
 /// Pause before the next comparison while no majority has reached the checkpoint.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -119,6 +120,21 @@ pub(crate) struct Checkpoints {
     no_majority_at: AtomicU64,
     /// Whether the last difference was only in the texts of refusals ([`refusal_texts`]).
     only_in_texts: AtomicBool,
+}
+
+/// Why this server has not got the primary's state.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Unreadable(#[from] std::io::Error),
+    #[error(transparent)]
+    Ask(#[from] AskError),
+    #[error("the transfer has made no progress for {limit:?}")]
+    Stalled { limit: Duration },
+    #[error("the primary has sent the state, but it did not arrive here")]
+    NotArrived,
+    #[error(transparent)]
+    NotReplaced(#[from] NotReplaced),
 }
 
 impl Checkpoints {
@@ -224,9 +240,10 @@ impl Checkpoints {
         };
         if self.no_majority_at.swap(number, Ordering::Relaxed) != number && number > 0 {
             let may_converge = self.state.read(|reader| reader.versions().cluster < FIRST_RELEASE);
-            let hint = match may_converge.unwrap_or(true) {
-                true => "keep all directories: if only the texts of refusals differ, the servers converge",
-                false => "compare the servers with `quorate cluster status` and wipe those that are wrong",
+            let hint = if may_converge.unwrap_or(true) {
+                "keep all directories: if only the texts of refusals differ, the servers converge"
+            } else {
+                "compare the servers with `quorate cluster status` and wipe those that are wrong"
             };
             tracing::error!(checkpoint = number, hint, "state hashes differ and none has a majority");
             let cause =
@@ -254,7 +271,6 @@ impl Checkpoints {
         let Some((id, info)) = leader.and_then(|id| Some((id, self.core.member(id)?))) else {
             return Err(self.core.no_primary());
         };
-        let failed = |text: String| NodeError::not_applied(Code::Failed, text);
         // Stop applying entries: they do not help a wrong state, and the new state must be from a
         // later entry.
         self.lifecycle.note_fetch(true);
@@ -266,15 +282,20 @@ impl Checkpoints {
             self.lifecycle.fail(&e);
         }
         self.lifecycle.note_fetch(false);
-        result.map_err(failed)
+        result.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
     }
 
     /// Requests the primary's state at an entry after `above`, and installs it. The transfer may take any
     /// time, as long as its pieces keep arriving.
-    async fn fetch_state(&self, id: NodeId, info: &NodeInfo, above: u64) -> std::result::Result<(), String> {
+    async fn fetch_state(
+        &self,
+        id: NodeId,
+        info: &NodeInfo,
+        above: u64,
+    ) -> std::result::Result<(), FetchError> {
         // The tables of an attempt that ended too late would stay in memory beside the new ones.
         self.take_sent();
-        let bytes = self.state.read_sized(|_, size| size.snapshot_bytes()).map_err(|e| e.to_string())?;
+        let bytes = self.state.read_sized(|_, size| size.snapshot_bytes())?;
         let limit = snapshot_limit(bytes);
         let stalled = async { while tokio::time::timeout(limit, self.pieces.notified()).await.is_ok() {} };
         let lane = self.lanes.to(id, info);
@@ -282,23 +303,19 @@ impl Checkpoints {
         let answer = tokio::select! {
             biased;
             answer = lane.call(&request, Duration::MAX) => answer,
-            () = stalled => return Err(format!("the transfer has made no progress for {limit:?}")),
+            () = stalled => return Err(FetchError::Stalled { limit }),
         };
         match (answer, self.take_sent()) {
             (Ok(Reply::StateSent), Some(built)) => {
                 let replaced = self.state.replace(built).await;
-                replaced.map_err(|e| {
-                    if let NotReplaced::Broken(_) = &e {
-                        self.lifecycle.fail(&e);
-                    }
-                    e.to_string()
-                })
+                if let Err(broken @ NotReplaced::Broken(_)) = &replaced {
+                    self.lifecycle.fail(broken);
+                }
+                Ok(replaced?)
             }
-            (Ok(Reply::StateSent), None) => {
-                Err("the primary has sent the state, but it did not arrive here".to_owned())
-            }
-            (Ok(_), _) => Err("the primary sent a reply of the wrong type".to_owned()),
-            (Err(e), _) => Err(e.to_string()),
+            (Ok(Reply::StateSent), None) => Err(FetchError::NotArrived),
+            (Ok(_), _) => Err(AskError::WrongReply { peer: info.peer.clone() }.into()),
+            (Err(error), _) => Err(AskError::Call(error).into()),
         }
     }
 
@@ -321,9 +338,10 @@ impl Checkpoints {
     /// Sends the whole state to a member, from an entry after `above`. On the primary.
     pub(crate) async fn send_state(&self, to: NodeId, above: u64) -> Result<()> {
         self.lifecycle.check_agrees()?;
-        let Some(info) = self.core.member(to).filter(|_| self.core.is_leader()) else {
+        if !self.core.is_leader() {
             return Err(self.core.not_primary());
-        };
+        }
+        let info = self.core.member(to).ok_or_else(|| self.core.not_primary())?;
         let Ok(_alone) = self.sending.try_lock() else {
             let text = "the primary is already sending its state to a server";
             return Err(NodeError::not_applied(Code::Overloaded, text).retry_after(1_000));
@@ -345,7 +363,8 @@ impl Checkpoints {
 impl Node {
     /// Returns the checkpoint at which the voters' state hashes differ, if none can get a majority.
     pub fn no_majority_at(&self) -> Option<u64> {
-        Some(self.parts.checkpoints.no_majority_at.load(Ordering::Relaxed)).filter(|number| *number > 0)
+        Some(self.parts.maintenance.checkpoints.no_majority_at.load(Ordering::Relaxed))
+            .filter(|number| *number > 0)
     }
 }
 

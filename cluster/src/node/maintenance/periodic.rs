@@ -128,9 +128,9 @@ pub(crate) async fn checkpoint(periodic: Arc<Periodic>) {
             leads = Instant::now();
             continue;
         }
-        let looked = state.read(|machine| Ok((machine.settings()?, machine.time(), machine.revision())));
-        let (settings, last, revision) = match looked {
-            Ok(Ok(looked)) => looked,
+        let read = state.read(|machine| Ok((machine.settings()?, machine.time(), machine.revision())));
+        let (settings, last, revision) = match read {
+            Ok(Ok(read)) => read,
             Ok(Err::<_, Damage>(damage)) => return lifecycle.fail(damage),
             Err(e) => return lifecycle.fail(e),
         };

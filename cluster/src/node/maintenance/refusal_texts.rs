@@ -23,7 +23,7 @@ use crate::node::shared::core::Core;
 use crate::node::shared::lanes::Lanes;
 
 /// How often the primary compares the hashes of the voters.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_secs(2);
 /// Minimum time between two additional checkpoints.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(20);
 /// Time limit for the primary's answer.
@@ -54,7 +54,7 @@ pub(crate) async fn differs_in_texts(core: &Core, lanes: &Lanes, state: &State) 
 /// their states at checkpoints, and the next regular one may never come.
 pub(crate) async fn reconcile(core: Arc<Core>, lanes: Arc<Lanes>, proposer: Arc<Proposer>, state: State) {
     while state.read(|reader| reader.versions().cluster < FIRST_RELEASE).unwrap_or(false) {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL).await;
         if core.is_leader() && all_differ(&core, &lanes, &state).await {
             let checkpoint = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Checkpoint));
             match proposer.log_alone(checkpoint).await {
@@ -71,7 +71,7 @@ async fn all_differ(core: &Core, lanes: &Lanes, state: &State) -> bool {
     let voters = core.voters();
     let others = core.members().into_iter().filter(|(id, _)| *id != core.id && voters.contains(id));
     let statuses = join_all(others.map(async |(id, info)| lanes.status(id, &info).await)).await;
-    let Ok(own) = state.standing() else { return false };
+    let Ok(own) = state.summary() else { return false };
     let level = statuses.iter().flatten().filter(|status| status.revision == own.revision);
     let hashes: Vec<u128> = level.map(|status| status.state_hash).chain([own.hash]).collect();
     let has_majority =

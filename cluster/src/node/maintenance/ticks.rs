@@ -3,6 +3,7 @@
 //! A tick only brings the primary's clocks into the log. It names nothing that expires: `apply`
 //! decides that. So a tick of a replaced primary, or one that is late, does no harm.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +99,7 @@ impl Ticker {
     }
 
     /// Logs the ticks of `term`. Fails if the state cannot be read.
-    async fn lead(&self, term: u64) -> Result<(), String> {
+    async fn lead(&self, term: u64) -> io::Result<()> {
         let elected = Instant::now();
         let inherits_deadline = self.read(Schedule::read)?.uptime_deadline.is_some();
         loop {
@@ -123,7 +124,7 @@ impl Ticker {
 
     /// Logs ticks until they have done all that is due. Expired keys are invisible already, so while clients
     /// write, their removal gets only a sixth of the time, unless the memory is full.
-    async fn work_off(&self) -> Result<(), String> {
+    async fn work_off(&self) -> io::Result<()> {
         let revision = || self.state.applied().borrow().revision;
         let mut expected = revision() + 1;
         loop {
@@ -153,7 +154,7 @@ impl Ticker {
     }
 
     /// Whether the last tick has left work, and the next one follows at once.
-    fn must_continue(&self) -> Result<bool, String> {
+    fn must_continue(&self) -> io::Result<bool> {
         // Ticks can remove rows faster than a flush writes that, and the primary would then have to
         // reject the writes of clients.
         if self.state.dirty_bytes().is_ok_and(|dirty| dirty >= 2 * self.state.dirty_limits().flush) {
@@ -162,8 +163,8 @@ impl Ticker {
         self.read(|machine| Ok(machine.ticks_make_progress() && Schedule::read(machine)?.has_work_left()))
     }
 
-    fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>) -> Result<R, String> {
-        self.state.read(read).map_err(|e| e.to_string())?.map_err(|damage| damage.to_string())
+    fn read<R>(&self, read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>) -> io::Result<R> {
+        self.state.read(read)?.map_err(io::Error::other)
     }
 }
 

@@ -28,7 +28,7 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// How this server appears in the latest membership that it has.
-enum Standing {
+enum Listing {
     /// It has no membership yet, so it is a new server.
     New,
     /// It is a member, but with other addresses.
@@ -78,21 +78,21 @@ impl Announcer {
             if is_in_doubt && let Some(original) = self.find_original().await {
                 return self.stop_as_copy(original).await;
             }
-            let standing = self.standing();
-            let result = match standing {
-                Standing::New => self.announce().await,
-                Standing::Settled if self.core.working_leader().is_some() => {
+            let listing = self.listing();
+            let result = match listing {
+                Listing::New => self.announce().await,
+                Listing::Settled if self.core.working_leader().is_some() => {
                     self.core.note_removal(None);
                     // The previous primary may have failed right after it added a member.
                     self.joins.record_members().await
                 }
-                Standing::Moved | Standing::Settled => self.ask_standing().await,
+                Listing::Moved | Listing::Settled => self.ask_listing().await,
             };
             if let Err(e) = result {
                 // A refusal that may be retried is not final. Nor is any refusal while this server
                 // appears as a settled member: then it waits for the other members.
                 let is_final = e.code == Code::Refused && e.retry_after_ms.is_none();
-                if is_final && !matches!(standing, Standing::Settled) {
+                if is_final && !matches!(listing, Listing::Settled) {
                     let cause = format!("this server cannot take part in its cluster: {}", e.detail);
                     return self.lifecycle.fail(cause);
                 }
@@ -103,10 +103,10 @@ impl Announcer {
     }
 
     async fn update_move_mark(&self) {
-        let is_moving = match self.standing() {
-            Standing::Moved => true,
-            Standing::Settled if self.core.working_leader().is_some() => false,
-            Standing::New | Standing::Settled => return,
+        let is_moving = match self.listing() {
+            Listing::Moved => true,
+            Listing::Settled if self.core.working_leader().is_some() => false,
+            Listing::New | Listing::Settled => return,
         };
         if is_moving != self.core.is_moving.load(Ordering::Relaxed) {
             match move_mark::set(&self.state, self.core.id, is_moving).await {
@@ -127,13 +127,13 @@ impl Announcer {
         self.lifecycle.fail(CopyMark::set(&self.state, self.core.id, original).await);
     }
 
-    fn standing(&self) -> Standing {
+    fn listing(&self) -> Listing {
         let metrics = self.core.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         match membership.get_node(&self.core.id) {
-            Some(info) if *info != self.core.info => Standing::Moved,
-            None if membership.nodes().next().is_none() => Standing::New,
-            _ => Standing::Settled,
+            Some(info) if *info != self.core.info => Listing::Moved,
+            None if membership.nodes().next().is_none() => Listing::New,
+            _ => Listing::Settled,
         }
     }
 
@@ -149,7 +149,7 @@ impl Announcer {
     }
 
     /// Asks whether this server is still a member, and reports its addresses.
-    async fn ask_standing(&mut self) -> Result<(), NodeError> {
+    async fn ask_listing(&mut self) -> Result<(), NodeError> {
         if self.core.working_leader() == Some(self.core.id) {
             return self.joins.announced(self.core.id, self.core.info.clone()).await;
         }

@@ -352,7 +352,7 @@ impl Membership {
 
     /// Returns the member `id` if the primary has no contact with it.
     fn away(&self, id: NodeId) -> Option<NodeInfo> {
-        self.core.member(id).filter(|_| !self.core.alive(id))
+        if self.core.alive(id) { None } else { self.core.member(id) }
     }
 
     /// Keeps a server visible that was removed while it was away. The removal stands either way.
@@ -545,14 +545,13 @@ impl Membership {
                 Some(lag) if lag <= CAUGHT_UP && has >= matched => return Ok(()),
                 lag if Instant::now() >= if alive { deadline } else { answer_by } => {
                     let lag = lag.map_or("all entries".to_owned(), |lag| format!("{lag} entries"));
-                    let text = match alive {
-                        true => format!("{name} has not caught up (it lacks {lag}). Try again later"),
-                        false => {
-                            format!(
-                                "{name} does not answer (it lacks {lag}). Check that it is running, then \
+                    let text = if alive {
+                        format!("{name} has not caught up (it lacks {lag}). Try again later")
+                    } else {
+                        format!(
+                            "{name} does not answer (it lacks {lag}). Check that it is running, then \
                                  retry"
-                            )
-                        }
+                        )
                     };
                     return Err(NodeError::not_applied(Code::Refused, text).retry_after(1000));
                 }

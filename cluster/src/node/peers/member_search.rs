@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 
 use super::moves;
+use super::not_found::NotFound;
 use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
 use crate::node::shared::core::Core;
@@ -88,14 +89,14 @@ impl MemberSearch {
             self.recognize(&here).await.map(|()| (here.node_id, known))
         });
         let answers = join_all(answers).await;
-        let mut causes: BTreeMap<String, String> = BTreeMap::new();
+        let mut causes = BTreeMap::new();
         let mut met = BTreeSet::new();
         let mut named = BTreeSet::new();
         for (peer, answer) in asked.into_iter().zip(answers) {
             match answer {
                 Ok((id, known)) => {
                     met.insert(id);
-                    causes.insert(peer, "another member has this address".to_owned());
+                    causes.insert(peer, NotFound::OtherMember);
                     named.extend(known.into_iter().map(|found| found.info.peer));
                 }
                 Err(cause) => {
@@ -108,16 +109,18 @@ impl MemberSearch {
         let missing: Vec<MissingMember> = unfound
             .map(|(node_id, info)| {
                 let peer = self.lanes.address_of(node_id, &info);
-                let cause = match peer == self.core.info.peer {
-                    true => "this server itself has that address now".to_owned(),
-                    false => causes.remove(&peer).unwrap_or_else(|| "it was not tried yet".to_owned()),
+                let cause = if peer == self.core.info.peer {
+                    NotFound::OwnAddress
+                } else {
+                    causes.remove(&peer).unwrap_or(NotFound::Untried)
                 };
-                MissingMember { name: info.name, node_id, peer, cause }
+                MissingMember { name: info.name, node_id, peer, cause: cause.to_string() }
             })
             .collect();
-        causes.retain(|_, cause| cause != "another member has this address");
+        causes.retain(|_, cause| !matches!(cause, NotFound::OtherMember));
         let mut round = self.core.last_search.round();
-        (round.missing, round.others) = (missing, causes);
+        round.missing = missing;
+        round.others = causes.into_iter().map(|(peer, cause)| (peer, cause.to_string())).collect();
         for peer in named {
             if round.named.len() < MAX_NAMED {
                 round.named.insert(peer);
@@ -126,15 +129,16 @@ impl MemberSearch {
     }
 
     /// Asks the server at an address for its identity and for the addresses of the other members.
-    /// The error says why no other member was found there.
-    async fn meet(&self, peer: &str) -> Result<(Found, Vec<Found>), String> {
+    async fn meet(&self, peer: &str) -> Result<(Found, Vec<Found>), NotFound> {
         let here = moves::here(&self.core);
         match self.lanes.dial_anew(0, peer.to_owned()).call(&Request::Meet(here), ATTEMPT).await {
             Ok(Reply::Met { here, known }) => Ok((here, known)),
-            Ok(_) => Err("it sent a reply of the wrong type".to_owned()),
-            Err(CallError::Unreachable { cause, .. } | CallError::Lost { cause, .. }) => Err(cause),
-            Err(CallError::TimedOut { after, .. }) => Err(format!("no answer within {after:?}")),
-            Err(CallError::Peer(error)) => Err(error.detail),
+            Ok(_) => Err(NotFound::WrongReply),
+            Err(CallError::Unreachable { cause, .. } | CallError::Lost { cause, .. }) => {
+                Err(NotFound::Unreachable { cause })
+            }
+            Err(CallError::TimedOut { after, .. }) => Err(NotFound::TimedOut { after }),
+            Err(CallError::Peer(error)) => Err(NotFound::Refused(error)),
         }
     }
 
@@ -163,38 +167,26 @@ impl MemberSearch {
     /// Records the address of a member. Its node id and name must be those of the membership, and
     /// it must no longer answer at its old address. Otherwise its directory was copied, and the
     /// copy must not get its messages.
-    async fn recognize(&self, found: &Found) -> Result<(), String> {
+    async fn recognize(&self, found: &Found) -> Result<(), NotFound> {
         let Found { node_id, info: NodeInfo { name, peer, .. }, .. } = found;
-        moves::check_not_left_behind(&self.core, found).map_err(|error| error.detail)?;
+        moves::check_not_left_behind(&self.core, found).map_err(NotFound::Refused)?;
         if *node_id == self.core.id {
-            return Err(match *peer == self.core.info.peer {
-                true => "this server itself answers there".to_owned(),
-                false => format!(
-                    "another process with the identity of this server (node {node_id}, {name}) answers \
-                     there: its data directory is a copy of this one. Stop one of the two, and let it rejoin \
-                     with an empty directory"
-                ),
-            });
+            if *peer == self.core.info.peer {
+                return Err(NotFound::Itself);
+            }
+            return Err(NotFound::OwnCopy { node_id: *node_id, name: name.clone() });
         }
         match self.core.member(*node_id) {
-            None => Err(format!(
-                "{name} (node {node_id}) of this cluster answers there, but this server's membership does \
-                 not include it"
-            )),
-            Some(known) if known.name != *name => Err(format!(
-                "node {node_id} answers there with the name {name}, but the membership lists it as {}",
-                known.name
-            )),
+            None => Err(NotFound::Unlisted { node_id: *node_id, name: name.clone() }),
+            Some(known) if known.name != *name => {
+                Err(NotFound::Renamed { node_id: *node_id, name: name.clone(), listed: known.name })
+            }
             // The primary commits the move first.
             Some(_) if self.core.working_leader().is_some() => Ok(()),
             Some(known) => {
                 let before = self.lanes.address_of(*node_id, &known);
                 if before != *peer && self.lanes.answers_at(*node_id, &before).await {
-                    return Err(format!(
-                        "{name} (node {node_id}) answers both there and at {before}: one of the two has a \
-                         copy of the other's data directory. Stop the copy, and let it rejoin with an empty \
-                         directory"
-                    ));
+                    return Err(NotFound::Copied { node_id: *node_id, name: name.clone(), before });
                 }
                 if self.lanes.found(*node_id, &known, peer) {
                     tracing::info!(%name, node_id, %peer, was = %known.peer, "peer address changed");

@@ -10,6 +10,7 @@
 
 pub(super) mod member_search;
 pub(super) mod moves;
+mod not_found;
 pub(super) mod reachability;
 pub(super) mod reports;
 pub(super) mod senders;

@@ -29,10 +29,7 @@ pub struct Relocation {
 impl Relocation {
     /// Whether the directory must contact nobody until a person confirms the move.
     pub fn is_suspected_copy(&self) -> bool {
-        match self.members.is_empty() {
-            true => self.has_other_secret,
-            false => self.members.is_disjoint(&self.peers),
-        }
+        if self.members.is_empty() { self.has_other_secret } else { self.members.is_disjoint(&self.peers) }
     }
 }
 
@@ -47,7 +44,8 @@ pub(crate) fn here(core: &Core) -> Found {
     let is_listed = [committed, &metrics.membership_config]
         .iter()
         .all(|membership| address_in(membership, core.id) == Some(&core.info.peer));
-    let listed_in = committed.log_id().filter(|_| is_listed && !core.is_moving.load(Ordering::Relaxed));
+    let is_moving = core.is_moving.load(Ordering::Relaxed);
+    let listed_in = if is_listed && !is_moving { *committed.log_id() } else { None };
     Found { node_id: core.id, info: core.info.clone(), listed_in }
 }
 
@@ -70,10 +68,11 @@ pub(crate) async fn find_original(
 ) -> Option<String> {
     // A follower may have missed a move, and would then take the replica that was left behind for the original.
     let known = core.member(id).filter(|known| known.peer == info.peer || core.is_leader())?;
-    let is_copy = match id == core.id {
-        true => boot_id != core.boot_id,
+    let is_copy = if id == core.id {
+        boot_id != core.boot_id
+    } else {
         // This connection is usually open, so it leads to the original even if DNS has the clone by now.
-        false => has_other_process(&lanes.control(id, &known), boot_id).await,
+        has_other_process(&lanes.control(id, &known), boot_id).await
     };
     is_copy.then_some(known.peer)
 }

@@ -9,6 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use tokio::time::Instant;
 
+use crate::error::NodeError;
 use crate::message::Request;
 use crate::node::shared::core::{Core, POLL};
 use crate::node::shared::lanes::Lanes;
@@ -24,7 +25,7 @@ const ASK_LIMIT: Duration = Duration::from_secs(1);
 struct Silent {
     since: Instant,
     /// When the member was logged as unreachable, or its address was last checked.
-    looked: Option<Instant>,
+    logged: Option<Instant>,
     /// The last cause that was logged.
     cause: Option<String>,
 }
@@ -47,20 +48,20 @@ struct Reachability(BTreeMap<NodeId, Silent>);
 impl Reachability {
     /// Records whether `id` is alive. A member counts as unreachable after `patience`, which gives
     /// a new primary or a new member time for the first contact.
-    fn look(&mut self, id: NodeId, alive: bool, patience: Duration) -> Option<Change> {
+    fn update(&mut self, id: NodeId, alive: bool, patience: Duration) -> Option<Change> {
         if alive {
-            return self.0.remove(&id).and_then(|silent| silent.looked).map(|_| Change::Reachable);
+            return self.0.remove(&id).and_then(|silent| silent.logged).map(|_| Change::Reachable);
         }
-        let new = || Silent { since: Instant::now(), looked: None, cause: None };
+        let new = || Silent { since: Instant::now(), logged: None, cause: None };
         let silent = self.0.entry(id).or_insert_with(new);
-        let (since, wait, change) = match silent.looked {
+        let (since, wait, change) = match silent.logged {
             None => (silent.since, patience, Change::Unreachable),
-            Some(looked) => (looked, ASK_AGAIN, Change::StillUnreachable),
+            Some(logged) => (logged, ASK_AGAIN, Change::StillUnreachable),
         };
         if since.elapsed() < wait {
             return None;
         }
-        silent.looked = Some(Instant::now());
+        silent.logged = Some(Instant::now());
         Some(change)
     }
 
@@ -93,7 +94,7 @@ struct KnownLeader {
 
 impl KnownLeader {
     /// Records the working leader and the current term.
-    fn look(&mut self, leader: Option<NodeId>, term: u64) -> Option<LeaderChange> {
+    fn update(&mut self, leader: Option<NodeId>, term: u64) -> Option<LeaderChange> {
         if leader == self.working {
             return None;
         }
@@ -112,7 +113,7 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
         core.pace(POLL).await;
         let leader = core.working_leader();
         let term = core.metrics.borrow_watched().current_term;
-        match known.look(leader, term) {
+        match known.update(leader, term) {
             Some(LeaderChange::Elected(id)) => tracing::info!(name = %core.name_of(id), "leader elected"),
             Some(LeaderChange::Back(id)) => {
                 tracing::info!(name = %core.name_of(id), "leader reachable again");
@@ -127,7 +128,7 @@ pub(crate) async fn watch(core: Arc<Core>, lanes: Arc<Lanes>) {
         let members = core.members();
         contacts.0.retain(|id, _| members.contains_key(id));
         for (id, info) in &members {
-            match contacts.look(*id, core.alive(*id), core.recent()) {
+            match contacts.update(*id, core.alive(*id), core.recent()) {
                 Some(Change::Reachable) => {
                     tracing::info!(name = %info.name, node_id = id, "peer reachable again");
                 }
@@ -164,26 +165,36 @@ async fn log_unreachable(
     }
     let cause = why_unreachable(lanes, id, info).await;
     if change == Change::Unreachable {
-        let (Ok(cause) | Err(cause)) = &cause;
         tracing::warn!(%name, node_id = id, %peer, %cause, "peer unreachable, retrying");
     }
-    // A server that is joining again answers before its new replica is a member, so only a later look
+    // A server that is joining again answers before its new replica is a member, so only a later check
     // counts. Only a new answer at the member's address is logged again. A new kind of silence is not.
     if change == Change::StillUnreachable
-        && let Err(cause) = &cause
-        && contacts.is_news(id, cause)
+        && let Silence::OtherServer(answer) = &cause
+        && contacts.is_news(id, &answer.to_string())
     {
         tracing::warn!(%name, node_id = id, %peer, %cause, "another server answers in the place of a member");
     }
 }
 
-/// Asks an unreachable member for its status. `Ok` has the reason why it is unreachable. `Err` has
-/// the answer of another server that has its address.
-async fn why_unreachable(lanes: &Lanes, id: NodeId, info: &NodeInfo) -> Result<String, String> {
+/// Why a member is unreachable.
+#[derive(Debug, thiserror::Error)]
+enum Silence {
+    #[error(transparent)]
+    NoAnswer(CallError),
+    #[error("it answers status requests, but acknowledges no log entries")]
+    NoAcknowledgement,
+    /// The answer of another server that has its address.
+    #[error(transparent)]
+    OtherServer(NodeError),
+}
+
+/// Asks an unreachable member for its status.
+async fn why_unreachable(lanes: &Lanes, id: NodeId, info: &NodeInfo) -> Silence {
     match lanes.to(id, info).call(&Request::Status, ASK_LIMIT).await {
-        Ok(_) => Ok("it answers status requests, but acknowledges no log entries".to_owned()),
-        Err(CallError::Peer(error)) => Err(error.to_string()),
-        Err(error) => Ok(error.to_string()),
+        Ok(_) => Silence::NoAcknowledgement,
+        Err(CallError::Peer(error)) => Silence::OtherServer(error),
+        Err(error) => Silence::NoAnswer(error),
     }
 }
 
@@ -196,10 +207,10 @@ mod tests {
         use LeaderChange::{Back, Elected, Lost};
 
         let mut known = KnownLeader::default();
-        assert_eq!([known.look(Some(1), 4), known.look(Some(1), 4)], [Some(Elected(1)), None]);
-        assert_eq!([known.look(None, 4), known.look(Some(1), 4)], [Some(Lost), Some(Back(1))]);
-        assert_eq!([known.look(None, 5), known.look(Some(1), 5)], [Some(Lost), Some(Elected(1))]);
-        assert_eq!(known.look(Some(2), 6), Some(Elected(2)));
+        assert_eq!([known.update(Some(1), 4), known.update(Some(1), 4)], [Some(Elected(1)), None]);
+        assert_eq!([known.update(None, 4), known.update(Some(1), 4)], [Some(Lost), Some(Back(1))]);
+        assert_eq!([known.update(None, 5), known.update(Some(1), 5)], [Some(Lost), Some(Elected(1))]);
+        assert_eq!(known.update(Some(2), 6), Some(Elected(2)));
     }
 
     #[test]
@@ -207,20 +218,20 @@ mod tests {
         let mut contacts = Reachability::default();
         let long = Duration::from_secs(3_600);
         let none = Duration::ZERO;
-        assert_eq!(contacts.look(2, true, none), None, "it was never unreachable");
-        assert_eq!(contacts.look(2, false, long), None, "the silence is too short");
-        assert_eq!(contacts.look(2, true, none), None, "it was not logged as unreachable");
-        assert_eq!(contacts.look(2, false, none), Some(Change::Unreachable));
-        assert_eq!(contacts.look(2, false, none), None);
+        assert_eq!(contacts.update(2, true, none), None, "it was never unreachable");
+        assert_eq!(contacts.update(2, false, long), None, "the silence is too short");
+        assert_eq!(contacts.update(2, true, none), None, "it was not logged as unreachable");
+        assert_eq!(contacts.update(2, false, none), Some(Change::Unreachable));
+        assert_eq!(contacts.update(2, false, none), None);
         assert_eq!(
-            contacts.look(3, false, none),
+            contacts.update(3, false, none),
             Some(Change::Unreachable),
             "each member is counted separately"
         );
-        contacts.0.get_mut(&2).unwrap().looked = Some(Instant::now() - ASK_AGAIN);
-        assert_eq!(contacts.look(2, false, none), Some(Change::StillUnreachable));
+        contacts.0.get_mut(&2).unwrap().logged = Some(Instant::now() - ASK_AGAIN);
+        assert_eq!(contacts.update(2, false, none), Some(Change::StillUnreachable));
         assert!(contacts.is_news(2, "another") && !contacts.is_news(2, "another"));
-        assert_eq!(contacts.look(2, true, none), Some(Change::Reachable));
-        assert_eq!(contacts.look(2, true, none), None);
+        assert_eq!(contacts.update(2, true, none), Some(Change::Reachable));
+        assert_eq!(contacts.update(2, true, none), None);
     }
 }

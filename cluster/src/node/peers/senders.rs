@@ -120,7 +120,7 @@ impl Senders {
             if let Some(times) = self.refused.note() {
                 tracing::warn!(from, term, %cause, times, "Raft request refused");
             }
-            NodeError::not_applied(Code::Refused, cause).retry_after(PAUSE.as_millis() as u64)
+            NodeError::not_applied(Code::Refused, cause.to_string()).retry_after(PAUSE.as_millis() as u64)
         })
     }
 
@@ -164,19 +164,29 @@ pub(crate) async fn run(senders: Arc<Senders>) {
     }
 }
 
+/// Why a Raft request is not believed now.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Doubt {
+    #[error(transparent)]
+    Implausible(#[from] terms::ImplausibleTerm),
+    #[error("no other server has confirmed term {term}, far ahead of term {own}")]
+    UnconfirmedTerm { term: u64, own: u64 },
+    #[error("node {from} is not a known voter, and there is a working primary")]
+    NoVoter { from: NodeId },
+    #[error("node {from} is not known to be a member of the cluster")]
+    NoMember { from: NodeId },
+}
+
 impl Knowledge {
     /// Checks the sender and its term. `answers` are those of the other servers; they are fresh if
     /// the others were asked lately.
-    ///
-    /// # Errors
-    /// The reason why the request is not believed now.
     fn check(
         &self,
         from: NodeId,
         term: u64,
         answers: &[Answer],
         is_fresh: bool,
-    ) -> std::result::Result<(), String> {
+    ) -> std::result::Result<(), Doubt> {
         let has_joined = !self.voters.is_empty();
         // A new server does not know any term yet, so it believes the servers through which it has
         // joined.
@@ -185,10 +195,7 @@ impl Knowledge {
         }
         let is_near = |known: u64| term.saturating_sub(known) <= NEAR;
         if !is_near(self.term) && !answers.iter().any(|answer| is_near(answer.term)) {
-            return Err(format!(
-                "no other server has confirmed term {term}, far ahead of term {}",
-                self.term
-            ));
+            return Err(Doubt::UnconfirmedTerm { term, own: self.term });
         }
         if !has_joined || self.voters.contains(&from) {
             return Ok(());
@@ -198,7 +205,7 @@ impl Knowledge {
         }
         // A learner, which is listed as well, must not depose the primary.
         if self.has_other_primary {
-            return Err(format!("node {from} is not a known voter, and there is a working primary"));
+            return Err(Doubt::NoVoter { from });
         }
         let asked = answers.iter().map(|answer| answer.node_id).chain([self.id]);
         let known_voters: BTreeSet<NodeId> = asked.filter(|id| self.voters.contains(id)).collect();
@@ -206,7 +213,7 @@ impl Knowledge {
         if answers.iter().any(|answer| answer.members.contains(&from)) || (is_fresh && !has_majority) {
             return Ok(());
         }
-        Err(format!("node {from} is not known to be a member of the cluster"))
+        Err(Doubt::NoMember { from })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Shows the log of deltas to people: what was done, when, and by which session.
 
+use std::io;
 use std::sync::Arc;
 
 use quorate_machine::access::AccessCommand;
@@ -87,19 +88,12 @@ impl LogView {
             let _turn = turn;
             page(&state, from, limit, shows)
         });
-        let page = page.await.unwrap_or_else(|e| Err(e.to_string()));
-        page.map_err(|e| NodeError::not_applied(Code::Failed, e))
+        page.await.flatten().map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
     }
 }
 
-fn page(
-    state: &State,
-    from: u64,
-    limit: usize,
-    shows: impl Fn(&Delta<'_>) -> bool,
-) -> Result<LogPage, String> {
-    let text = |e: std::io::Error| e.to_string();
-    let location = state.locate(from).map_err(text)?;
+fn page(state: &State, from: u64, limit: usize, shows: impl Fn(&Delta<'_>) -> bool) -> io::Result<LogPage> {
+    let location = state.locate(from)?;
     let mut index = location.index;
     let mut revision = location.before;
     let end = location.end;
@@ -110,7 +104,7 @@ fn page(
     let max_values = state.memory().limit().map_or(u64::MAX, |bytes| bytes / MEMORY_PER_VALUE);
     let mut values = 0;
     'page: while index < end && deltas.len() < limit {
-        let entries = state.log().read(index, end).map_err(text)?;
+        let entries = state.log().read(index, end)?;
         if entries.first().is_none_or(|entry| entry.log_id.index != index) {
             // The entry has just been purged.
             break;
@@ -120,8 +114,8 @@ fn page(
             let Payload::Normal(payload) = &entry.payload else {
                 continue;
             };
-            for delta in EntryReader::new(&payload.0).map_err(|e| e.to_string())? {
-                let delta = delta.map_err(|e| e.to_string())?;
+            for delta in EntryReader::new(&payload.0).map_err(io::Error::other)? {
+                let delta = delta.map_err(io::Error::other)?;
                 revision += 1;
                 if revision < from {
                     continue;
@@ -131,9 +125,10 @@ fn page(
                 if deltas.len() == limit || (is_full && !deltas.is_empty()) {
                     break 'page;
                 }
-                let shown = match shows(&delta) {
-                    true => show(state, revision, &delta, max_values)?,
-                    false => LoggedDelta { revision, hidden: true, ..LoggedDelta::default() },
+                let shown = if shows(&delta) {
+                    show(state, revision, &delta, max_values)?
+                } else {
+                    LoggedDelta { revision, hidden: true, ..LoggedDelta::default() }
                 };
                 values += count_values(&shown.command);
                 deltas.push(shown);
@@ -144,13 +139,10 @@ fn page(
     Ok(LogPage { deltas, oldest, next })
 }
 
-fn show(state: &State, revision: u64, delta: &Delta<'_>, max_values: u64) -> Result<LoggedDelta, String> {
+fn show(state: &State, revision: u64, delta: &Delta<'_>, max_values: u64) -> io::Result<LoggedDelta> {
     let name = match delta.author.principal {
         0 => None,
-        id => state
-            .read(|machine| machine.principal_name(id))
-            .map_err(|e| e.to_string())?
-            .map_err(|e| e.to_string())?,
+        id => state.read(|machine| machine.principal_name(id))?.map_err(io::Error::other)?,
     };
     Ok(LoggedDelta::within(state.registry(), revision, delta, name, max_values))
 }

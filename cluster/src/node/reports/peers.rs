@@ -24,7 +24,7 @@ impl Node {
     /// Returns the other members by name. Of two replicas of one server, it returns the newer one.
     pub fn peers(&self) -> BTreeMap<String, PeerReport> {
         let core = &self.parts.core;
-        let contacts = self.parts.reports.contacts();
+        let contacts = self.parts.peers.reports.contacts();
         let metrics = core.metrics.borrow_watched();
         let lag = |id| {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;

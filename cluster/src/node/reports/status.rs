@@ -8,14 +8,16 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::Settings;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
-use quorate_storage::state_machine::Standing;
+use quorate_storage::state_machine::Summary;
 
 use crate::error::{Code, NodeError};
 use crate::message::{NodeStatus, OptionalPorts, Reply, Request};
+use crate::node::Node;
+use crate::node::parts::{Parts, Requests};
 use crate::node::requests::mode::settings;
 use crate::node::shared::lanes::ASK;
 use crate::node::shared::log_ids::show_log_id;
-use crate::node::{Node, Parts};
+use crate::transport::lane::{AskError, CallError};
 
 /// The status of the cluster as one server sees it.
 #[derive(Debug, Clone)]
@@ -114,7 +116,8 @@ impl Node {
     /// # Errors
     /// When it is not ready. The error has the reason.
     pub fn check_ready(&self) -> Result<(), NodeError> {
-        let Parts { core, lifecycle, admission, mode, .. } = &*self.parts;
+        let Parts { core, lifecycle, requests, .. } = &*self.parts;
+        let Requests { admission, mode, .. } = requests;
         lifecycle.check_readable()?;
         if lifecycle.draining() {
             return Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down"));
@@ -160,12 +163,12 @@ impl Node {
 
     /// Adds the server's optional ports to its status. Only the first call counts.
     pub fn publish_ports(&self, ports: OptionalPorts) {
-        self.parts.ports.get_or_init(|| ports);
+        self.parts.server.ports.get_or_init(|| ports);
     }
 
     /// Returns the ports of [`Self::publish_ports`].
     pub fn ports(&self) -> OptionalPorts {
-        self.parts.ports.get().copied().unwrap_or_default()
+        self.parts.server.ports.get().copied().unwrap_or_default()
     }
 
     /// Returns the status of this server.
@@ -173,19 +176,20 @@ impl Node {
     /// # Errors
     /// When the state cannot be read.
     pub fn status(&self) -> Result<NodeStatus, NodeError> {
-        let Parts { core, lifecycle, state, clock, admission, joins, .. } = &*self.parts;
-        let Standing { applied, revision, time, hash, dirty_bytes } =
-            state.standing().map_err(|e| lifecycle.broken(&e))?;
+        let Parts { core, lifecycle, state, requests, .. } = &*self.parts;
+        let Requests { clock, admission, .. } = requests;
+        let joins = &self.parts.members.joins;
+        let Summary { applied, revision, time, hash, dirty_bytes } =
+            state.summary().map_err(|e| lifecycle.broken(&e))?;
         // Read these before taking the guard below: taking a second one while a writer waits would
         // deadlock.
         let ready = self.ready();
         let leader = core.working_leader();
-        let (strays, heard_of) = match core.is_leader() {
-            true => {
-                let heard = core.members().into_keys().filter(|id| core.alive(*id));
-                (joins.removed_names(), heard.collect())
-            }
-            false => Default::default(),
+        let (strays, heard_of) = if core.is_leader() {
+            let heard = core.members().into_keys().filter(|id| core.alive(*id));
+            (joins.removed_names(), heard.collect())
+        } else {
+            Default::default()
         };
         let metrics = core.metrics.borrow_watched();
         let heard = metrics.heartbeat.clone().unwrap_or_default();
@@ -228,7 +232,9 @@ impl Node {
     /// When the state cannot be read, or when this server was removed and no longer knows the
     /// members.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, NodeError> {
-        let Parts { core, mode, fencing, .. } = &*self.parts;
+        let core = &self.parts.core;
+        let mode = &self.parts.requests.mode;
+        let fencing = &self.parts.consensus.fencing;
         if let Some(removed) = core.removed_error() {
             return Err(removed);
         }
@@ -268,9 +274,12 @@ impl Node {
         let primary = leader.and_then(|id| config.membership().get_node(&id));
         let all_ready =
             members.iter().filter(|member| member.voter || !member.info.witness).all(MemberStatus::ready);
-        let awaited = leader
-            .filter(|_| committed && !joint)
-            .map(|leader| awaited(&members, &settings, leader, core.led_for(metrics.current_term)));
+        let awaited = match leader {
+            Some(leader) if committed && !joint => {
+                Some(awaited(&members, &settings, leader, core.led_for(metrics.current_term)))
+            }
+            _ => None,
+        };
         Ok(ClusterStatus {
             cluster_id: core.identity.cluster_id.clone(),
             term: metrics.current_term,
@@ -287,7 +296,8 @@ impl Node {
 
     /// Returns a member's status and, if it is not ready, the reason.
     async fn ask_with_reason(&self, id: NodeId, info: &NodeInfo) -> (Option<NodeStatus>, Option<String>) {
-        let Parts { core, lanes, reports, .. } = &*self.parts;
+        let Parts { core, lanes, .. } = &*self.parts;
+        let reports = &self.parts.peers.reports;
         if id == core.id {
             return match self.status() {
                 Ok(status) if status.ready => (Some(status), None),
@@ -297,7 +307,10 @@ impl Node {
         }
         let status = match lanes.status_within(id, info, reports.patience_for(id)).await {
             Ok(status) => status,
-            Err(reason) => return (None, Some(reason)),
+            Err(AskError::Call(CallError::Peer(error))) => {
+                return (None, Some(format!("at {}: {error}", info.peer)));
+            }
+            Err(error) => return (None, Some(error.to_string())),
         };
         if status.ready {
             return (Some(status), None);

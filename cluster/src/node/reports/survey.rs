@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use crate::message::{Build, Reply, Request, Room};
 use crate::node::Node;
+use crate::transport::lane::AskError;
 
 /// Time limit for one ping. It is long enough to measure a slow network.
 const LIMIT: Duration = Duration::from_secs(2);
 const PINGS: usize = 5;
 /// A busy server delays several pings in a row. So while all are slow, further ones follow for this long.
 const SLOW_PINGS: Duration = Duration::from_millis(1_500);
-const WRONG_REPLY: &str = "it sent a reply of the wrong type";
 
 /// A measurement of the connection to a member.
 #[derive(Debug, Clone, Copy)]
@@ -35,63 +35,67 @@ impl Node {
         }
     }
 
-    /// Asks all members, this one included, for their programs. An error says why one did not answer.
-    pub async fn builds(&self) -> Vec<(NodeInfo, Result<Build, String>)> {
+    /// Asks all members, this one included, for their programs.
+    pub async fn builds(&self) -> Vec<(NodeInfo, Result<Build, AskError>)> {
         let members = self.parts.core.members();
         let builds = join_all(members.iter().map(|(id, info)| self.build_of(*id, info))).await;
         members.into_values().zip(builds).collect()
     }
 
-    async fn build_of(&self, id: NodeId, info: &NodeInfo) -> Result<Build, String> {
+    async fn build_of(&self, id: NodeId, info: &NodeInfo) -> Result<Build, AskError> {
         if id == self.node_id() {
             return Ok(self.build());
         }
-        match self.parts.lanes.to(id, info).call(&Request::Build, self.parts.reports.patience_for(id)).await {
-            Ok(Reply::Build(build)) => Ok(build),
-            Ok(_) => Err(WRONG_REPLY.to_owned()),
-            Err(error) => Err(error.to_string()),
+        match self
+            .parts
+            .lanes
+            .to(id, info)
+            .call(&Request::Build, self.parts.peers.reports.patience_for(id))
+            .await?
+        {
+            Reply::Build(build) => Ok(build),
+            _ => Err(AskError::WrongReply { peer: info.peer.clone() }),
         }
     }
 
     /// Measures the room on this server's disk.
     pub fn room(&self) -> Room {
-        let disk = &self.parts.admission.disk;
-        disk.look();
+        let disk = &self.parts.requests.admission.disk;
+        disk.measure();
         Room { free: disk.free(), reserve: disk.reserve(), unused: None }
     }
 
     /// The free space at which this server refuses writes now, in bytes.
     pub fn disk_reserve(&self) -> u64 {
-        self.parts.admission.disk.reserve()
+        self.parts.requests.admission.disk.reserve()
     }
 
-    /// Asks all members, this one included, for their room. An error says why one did not answer.
-    pub async fn rooms(&self) -> Vec<(NodeInfo, Result<Room, String>)> {
+    /// Asks all members, this one included, for their room.
+    pub async fn rooms(&self) -> Vec<(NodeInfo, Result<Room, AskError>)> {
         let members = self.parts.core.members();
         let rooms = join_all(members.iter().map(|(id, info)| self.room_of(*id, info))).await;
         members.into_values().zip(rooms).collect()
     }
 
-    async fn room_of(&self, id: NodeId, info: &NodeInfo) -> Result<Room, String> {
+    async fn room_of(&self, id: NodeId, info: &NodeInfo) -> Result<Room, AskError> {
         if id == self.node_id() {
             return Ok(self.room());
         }
-        match self.parts.lanes.to(id, info).call(&Request::Room, LIMIT).await {
-            Ok(Reply::Room(room)) => Ok(room),
-            Ok(_) => Err(WRONG_REPLY.to_owned()),
-            Err(error) => Err(error.to_string()),
+        match self.parts.lanes.to(id, info).call(&Request::Room, LIMIT).await? {
+            Reply::Room(room) => Ok(room),
+            _ => Err(AskError::WrongReply { peer: info.peer.clone() }),
         }
     }
 
     /// Measures a new connection to each other member. Returns the fastest of several pings.
-    pub async fn pings(&self) -> Vec<(NodeInfo, Result<Ping, String>)> {
+    pub async fn pings(&self) -> Vec<(NodeInfo, Result<Ping, AskError>)> {
         let mut others = self.parts.core.members();
         others.remove(&self.node_id());
         let pings = join_all(others.iter().map(|(id, info)| self.ping(*id, info))).await;
         others.into_values().zip(pings).collect()
     }
 
-    async fn ping(&self, id: NodeId, info: &NodeInfo) -> Result<Ping, String> {
+    async fn ping(&self, id: NodeId, info: &NodeInfo) -> Result<Ping, AskError> {
         let lane = self.parts.lanes.dial_anew(id, info.peer.clone());
         let mut best = Ping { round_trip: Duration::MAX, clock_offset_ms: 0 };
         let end = Instant::now() + SLOW_PINGS;
@@ -100,10 +104,9 @@ impl Node {
                 break;
             }
             let begun = Instant::now();
-            let sent = self.parts.clock.wall();
-            let Reply::Clock(theirs) = lane.call(&Request::Clock, LIMIT).await.map_err(|e| e.to_string())?
-            else {
-                return Err(WRONG_REPLY.to_owned());
+            let sent = self.parts.requests.clock.wall();
+            let Reply::Clock(theirs) = lane.call(&Request::Clock, LIMIT).await? else {
+                return Err(AskError::WrongReply { peer: info.peer.clone() });
             };
             let round_trip = begun.elapsed();
             if round_trip < best.round_trip {

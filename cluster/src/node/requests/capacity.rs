@@ -87,7 +87,7 @@ impl Capacity {
         let planned = usage.limit.map(|_| data_limit(memory));
         Some(Bounds {
             entry_bytes: memory / ENTRY_FRACTION,
-            full_at: usage.limit.filter(|_| usage.is_full()),
+            full_at: if usage.is_full() { usage.limit } else { None },
             limits_replies: is_disk_overgrown
                 || planned.is_some_and(|limit| usage.data >= limit + memory_reserve(limit)),
             is_disk_overgrown,
@@ -130,7 +130,7 @@ impl Node {
     /// # Errors
     /// When the state cannot be read.
     pub fn memory_use(&self) -> io::Result<MemoryUse> {
-        self.parts.capacity.usage()
+        self.parts.requests.capacity.usage()
     }
 
     /// Like [`Self::memory_use`], but asks all voters now. A server that has just started knows only its own memory.
@@ -141,9 +141,9 @@ impl Node {
         let quorum = self.parts.core.quorum();
         let report_of = async |id| {
             if id == self.node_id() {
-                return Ok((id, self.parts.reports.own()));
+                return Ok((id, self.parts.peers.reports.own()));
             }
-            let contact = self.parts.reports.fetch(id).await;
+            let contact = self.parts.peers.reports.fetch(id).await;
             let contact =
                 contact.ok_or_else(|| io::Error::other(format!("node {id} does not report its memory")));
             contact.map(|contact| (id, contact.report))

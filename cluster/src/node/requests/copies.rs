@@ -108,7 +108,7 @@ impl Copies {
             metrics.membership_config.membership().voter_ids().map(|id| (id, synced(id))).collect()
         };
         let revisions = indexes.into_iter().map(|(id, index)| {
-            let index = index.filter(|_| self.core.alive(id));
+            let index = if self.core.alive(id) { index } else { None };
             (id, index.map_or(0, |index| self.state.revision_through(index)))
         });
         Some(revisions.collect())
@@ -182,8 +182,12 @@ impl CopyWait {
             return Ok(count);
         }
         // Without a report of the primary, this server does not know which voters committed.
-        let missing = missing.into_iter().filter(|_| count == holders.len());
-        Err(TooFewCopies { count, wanted, missing: missing.map(|id| copies.core.name_of(id)).collect() })
+        let missing = if count == holders.len() {
+            missing.into_iter().map(|id| copies.core.name_of(id)).collect()
+        } else {
+            Vec::new()
+        };
+        Err(TooFewCopies { count, wanted, missing })
     }
 }
 

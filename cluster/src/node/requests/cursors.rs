@@ -22,7 +22,7 @@ pub trait CursorTable: Send + Sync {
 impl Node {
     /// From now on, other servers can use the cursors in `table`. Only the first call has an effect.
     pub fn share_cursors(&self, table: Arc<dyn CursorTable>) {
-        self.parts.cursors.get_or_init(|| table);
+        self.parts.server.cursors.get_or_init(|| table);
     }
 
     /// Asks the other members for the key after which `cursor` continues.

@@ -82,12 +82,12 @@ impl DiskSpace {
             quorum_is_low,
             is_stalled,
         };
-        space.look();
+        space.measure();
         space
     }
 
     /// Checks the free space, and logs when it falls below the reserve or recovers.
-    pub(crate) fn look(&self) {
+    pub(crate) fn measure(&self) {
         let dir = self.state.dir();
         let reserve = self.reserve;
         let free = match self.state.fs().free_bytes(dir) {
@@ -144,8 +144,11 @@ impl DiskSpace {
 
     /// Returns the headroom. With plenty of `free` space, an upper bound is enough, which reads no directory.
     fn measure_headroom(&self, free: u64) -> u64 {
+        if self.reserve == 0 {
+            return 0;
+        }
         // If the state cannot be read, the server stops anyway.
-        let Some(peak) = self.state.peak().ok().filter(|_| self.reserve > 0) else { return 0 };
+        let Ok(peak) = self.state.peak() else { return 0 };
         if free / 2 >= self.reserve.saturating_add(peak.total()) {
             return peak.total();
         }

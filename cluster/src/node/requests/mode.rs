@@ -14,7 +14,7 @@ use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
 
 /// Minimum time between two reads of the mode.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -66,10 +66,11 @@ impl Mode {
             return Ok(());
         }
         self.lifecycle.await_primary(limit).await?;
-        match self.core.is_leader() {
-            true => Ok(()),
-            false => Err(self
-                .not_serving("the cluster is in passive mode, and this server is a backup: ask the primary")),
+        if self.core.is_leader() {
+            Ok(())
+        } else {
+            Err(self
+                .not_serving("the cluster is in passive mode, and this server is a backup: ask the primary"))
         }
     }
 
@@ -133,6 +134,6 @@ pub(crate) async fn follow(mode: Arc<Mode>) {
             return;
         }
         // The state changes with each entry, but the mode rarely does.
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
 }

@@ -22,7 +22,7 @@ pub trait ProbeReader: Send + Sync {
 impl Node {
     /// From now on, other servers can ask this one to read a test object. Only the first call has an effect.
     pub fn read_probes_with(&self, reader: Weak<dyn ProbeReader>) {
-        self.parts.probe_reader.get_or_init(|| reader);
+        self.parts.server.probe_reader.get_or_init(|| reader);
     }
 
     /// Returns the name and the error of a live data server that cannot read the test object `id`.
@@ -40,7 +40,7 @@ impl Node {
 
     /// Returns why this server cannot read that object. One that is still starting does not object.
     pub(crate) async fn read_probe(&self, location: &str, id: u64) -> Option<String> {
-        let reader = self.parts.probe_reader.get()?.upgrade()?;
+        let reader = self.parts.server.probe_reader.get()?.upgrade()?;
         let read = timeout(READ_LIMIT, reader.read_probe(location, id)).await;
         read.unwrap_or_else(|_| Err(format!("the location did not answer within {READ_LIMIT:?}"))).err()
     }

@@ -197,9 +197,10 @@ impl Proposer {
         }
         let known = commands.into_iter().enumerate().filter(|(index, _)| !unknown.contains_key(index));
         let known: Vec<Command> = known.map(|(_, command)| command).collect();
-        let mut outcomes = match known.is_empty() {
-            true => Vec::new(),
-            false => self.attempt(&Arc::new(known), deadline, true).await?,
+        let mut outcomes = if known.is_empty() {
+            Vec::new()
+        } else {
+            self.attempt(&Arc::new(known), deadline, true).await?
         };
         for (index, detail) in unknown {
             let result = DeltaResult::Unsupported(detail);
@@ -536,15 +537,20 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
         let waiting = inbox.waiting();
         let is_primary = proposer.core.is_leader();
         // A follower sends its batch immediately, because the primary combines it with others anyway.
-        let limit = match waiting.is_large() || !is_primary {
-            _ if inbox.is_express => IN_FLIGHT,
-            true => window,
-            false => 1,
+        let limit = if inbox.is_express {
+            IN_FLIGHT
+        } else if waiting.is_large() || !is_primary {
+            window
+        } else {
+            1
         };
-        let early = gap_at(proposer.core.distance())
-            .filter(|_| waiting.requests > 0 && window == IN_FLIGHT)
-            .filter(|_| in_flight.len() < IN_FLIGHT_IF_FAR && inbox.has_little_in_flight())
-            .map(|gap| last_sent + gap);
+        let has_room = window == IN_FLIGHT && in_flight.len() < IN_FLIGHT_IF_FAR;
+        let early = match gap_at(proposer.core.distance()) {
+            Some(gap) if waiting.requests > 0 && has_room && inbox.has_little_in_flight() => {
+                Some(last_sent + gap)
+            }
+            _ => None,
+        };
         if (in_flight.len() < limit && waiting.requests > 0) || early.is_some_and(|at| at <= Instant::now()) {
             inbox.fit_to(proposer.state.command_time());
             let batch = inbox.gather(is_primary).await;

@@ -88,7 +88,7 @@ impl CaRotation {
         let now = time_of(&self.clock).current_time().ok_or_else(|| refused("this server has no clock"))?;
         let current = keyring.cluster_keys();
         // This server may have joined since the first step, and become the primary before it got both authorities.
-        let pending = self.pending_authority()?.filter(|_| !current.is_replacing());
+        let pending = if current.is_replacing() { None } else { self.pending_authority()? };
         let joined_with_new = pending.is_some() && pending.as_ref() == current.authorities.first();
         if finish && !current.is_replacing() && !joined_with_new {
             return Err(match pending {
@@ -179,9 +179,10 @@ impl CaRotation {
 
     /// Uses the keys that the primary sent.
     pub(crate) async fn take(&self, from: NodeId, keys: ClusterKeys) -> Result<()> {
-        match self.core.leader() == Some(from) {
-            true => self.adopt(keys).await,
-            false => Err(refused("only the primary may replace the authority")),
+        if self.core.leader() == Some(from) {
+            self.adopt(keys).await
+        } else {
+            Err(refused("only the primary may replace the authority"))
         }
     }
 

@@ -130,9 +130,10 @@ impl Core {
     /// majority does not count.
     pub(crate) fn working_leader(&self) -> Option<NodeId> {
         let leader = self.leader()?;
-        let in_contact = match leader == self.id {
-            true => self.quorum_age() < self.recent(),
-            false => self.heard.lock().is_some_and(|at| at.elapsed() < self.recent()),
+        let in_contact = if leader == self.id {
+            self.quorum_age() < self.recent()
+        } else {
+            self.heard.lock().is_some_and(|at| at.elapsed() < self.recent())
         };
         in_contact.then_some(leader)
     }

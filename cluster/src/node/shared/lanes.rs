@@ -10,7 +10,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo};
 use crate::message::{NodeStatus, Reply, Request};
 use crate::raft_network::{Link, PeerNetwork};
 use crate::transport::frame::{ClusterId, Route};
-use crate::transport::lane::{CallError, Lane};
+use crate::transport::lane::{AskError, Lane};
 
 /// Time limit for short requests. A peer that does not answer within it counts as unreachable.
 pub(crate) const ASK: Duration = Duration::from_millis(500);
@@ -91,8 +91,8 @@ impl Lanes {
         self.network.addresses.found(id, &info.peer, peer)
     }
 
-    /// Asks another member for its status. The error says why there is none.
-    pub(crate) async fn status(&self, id: NodeId, info: &NodeInfo) -> Result<NodeStatus, String> {
+    /// Asks another member for its status.
+    pub(crate) async fn status(&self, id: NodeId, info: &NodeInfo) -> Result<NodeStatus, AskError> {
         self.status_within(id, info, ASK).await
     }
 
@@ -101,12 +101,10 @@ impl Lanes {
         id: NodeId,
         info: &NodeInfo,
         limit: Duration,
-    ) -> Result<NodeStatus, String> {
-        match self.to(id, info).call(&Request::Status, limit).await {
-            Ok(Reply::Status(status)) => Ok(*status),
-            Ok(_) => Err(format!("{} sent a reply of the wrong type", info.peer)),
-            Err(CallError::Peer(error)) => Err(format!("at {}: {error}", info.peer)),
-            Err(error) => Err(error.to_string()),
+    ) -> Result<NodeStatus, AskError> {
+        match self.to(id, info).call(&Request::Status, limit).await? {
+            Reply::Status(status) => Ok(*status),
+            _ => Err(AskError::WrongReply { peer: info.peer.clone() }),
         }
     }
 

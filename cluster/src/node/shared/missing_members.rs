@@ -66,13 +66,12 @@ impl LastSearch {
             return None;
         }
         let all: Vec<String> = round.missing.iter().map(MissingMember::to_string).collect();
-        let elsewhere = match round.others.is_empty() {
-            true => String::new(),
-            false => {
-                let others: Vec<String> =
-                    round.others.iter().map(|(peer, cause)| format!("{peer}: {cause}")).collect();
-                format!(" It also tried {}.", others.join("; "))
-            }
+        let elsewhere = if round.others.is_empty() {
+            String::new()
+        } else {
+            let others: Vec<String> =
+                round.others.iter().map(|(peer, cause)| format!("{peer}: {cause}")).collect();
+            format!(" It also tried {}.", others.join("; "))
         };
         Some(format!("{}.{elsewhere}", all.join("; ")))
     }

@@ -22,13 +22,13 @@ async fn a_primary_that_never_commits_does_not_stay_primary() {
             entries: Vec::new(),
             leader_commit: None,
         };
-        parts.follower.heartbeat(heartbeat).await.unwrap();
+        parts.consensus.follower.heartbeat(heartbeat).await.unwrap();
         // While the clock is paused, this returns when all tasks wait, so the metrics are current.
         tokio::time::sleep(Duration::from_millis(1)).await;
         parts.core.working_leader()
     };
     assert_eq!(hear().await, Some(2), "a new primary has some time for its first commit");
-    tokio::time::advance(parts.admission.stall_limit()).await;
+    tokio::time::advance(parts.requests.admission.stall_limit()).await;
     assert_eq!(hear().await, None);
     node.abandon().await;
 }

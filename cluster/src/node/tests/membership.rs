@@ -31,7 +31,7 @@ async fn a_change_fails_if_the_membership_or_the_settings_have_changed() {
     let old_membership = MembersRequest { if_membership: Some("9-9".to_owned()), ..request.clone() };
     let old_settings = MembersRequest { if_settings: Some(99), ..request };
     for request in [old_membership, old_settings] {
-        let error = node.parts.membership.change_here(&request).await.unwrap_err();
+        let error = node.parts.members.membership.change_here(&request).await.unwrap_err();
         assert_eq!((error.code, error.attempt), (Code::Changed, Attempt::NotApplied), "{error:?}");
     }
     node.abandon().await;
@@ -40,7 +40,7 @@ async fn a_change_fails_if_the_membership_or_the_settings_have_changed() {
 #[tokio::test]
 async fn a_removed_server_that_still_runs_can_be_added_again() {
     let node = start().await;
-    let joins = &node.parts.joins;
+    let joins = &node.parts.members.joins;
     // Nothing listens at that address.
     let second = info("S2", "127.0.0.1:1");
     let request = JoinRequest { info: second.clone(), services: Vec::new(), former: None };
@@ -77,7 +77,7 @@ async fn request_with_token(node: &Node) -> JoinWithToken {
 }
 
 async fn admit(node: &Node, request: &JoinWithToken) -> Result<u64, Code> {
-    let admitted = node.parts.joins.admit_with_token(request.clone()).await;
+    let admitted = node.parts.members.joins.admit_with_token(request.clone()).await;
     admitted.map(|(reply, _)| reply.node_id).map_err(|error| error.code)
 }
 
@@ -98,7 +98,7 @@ async fn only_the_same_server_can_repeat_a_join_and_only_until_it_is_a_member() 
     for other in &others {
         assert_eq!(admit(&node, other).await, Err(Code::Refused), "{other:?}");
     }
-    node.parts.joins.announced(id, request.join.info.clone()).await.unwrap();
+    node.parts.members.joins.announced(id, request.join.info.clone()).await.unwrap();
     assert_eq!(admit(&node, &request).await, Err(Code::Refused));
     node.abandon().await;
 }

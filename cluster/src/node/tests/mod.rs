@@ -54,9 +54,10 @@ async fn start_with(Setup { disk_reserve, secured }: Setup) -> Node {
     };
     let path = PathBuf::from("/data");
     let medium = SimDisk::new(1).boot();
-    let commands = match secured {
-        true => secure_on(&medium.fs, &path, &identity, &info, &SystemClock).unwrap(),
-        false => Vec::new(),
+    let commands = if secured {
+        secure_on(&medium.fs, &path, &identity, &info, &SystemClock).unwrap()
+    } else {
+        Vec::new()
     };
     let founding = Founding { commands, ..info.clone().into() };
     node_disk::create_on(&medium, &path, &identity, Some(founding)).await.unwrap();

@@ -10,7 +10,7 @@ use crate::error::{Attempt, Code};
 #[tokio::test]
 async fn commands_wait_during_a_transfer_of_leadership() {
     let node = start().await;
-    let gate = node.parts.admission.close().await;
+    let gate = node.parts.requests.admission.close().await;
     let sender = node.clone();
     let waiting = tokio::spawn(async move { sender.propose(tick(), within(30_000)).await });
     let error = node.propose(tick(), within(50)).await.unwrap_err();
@@ -29,7 +29,7 @@ async fn the_uptime_stops_during_a_transfer_of_leadership() {
     let uptime = || node.state().read(|machine| machine.uptime()).unwrap();
     let before = uptime();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let gate = node.parts.admission.close().await;
+    let gate = node.parts.requests.admission.close().await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     drop(gate);
     node.propose(tick(), within(30_000)).await.unwrap();

@@ -61,7 +61,7 @@ async fn a_read_whose_last_retry_runs_out_of_time_says_that_there_is_no_primary(
         entries: Vec::new(),
         leader_commit: None,
     };
-    parts.follower.heartbeat(heartbeat).await.unwrap();
+    parts.consensus.follower.heartbeat(heartbeat).await.unwrap();
     tokio::time::pause();
     // While the clock is paused, this returns when all tasks wait, so the metrics are current.
     tokio::time::sleep(Duration::from_millis(1)).await;
@@ -70,7 +70,7 @@ async fn a_read_whose_last_retry_runs_out_of_time_says_that_there_is_no_primary(
         parts.lifecycle.clone(),
         parts.state.clone(),
         parts.lanes.clone(),
-        parts.clock.clone(),
+        parts.requests.clock.clone(),
     );
     // Only the first rounds run, so the retry after them waits until its deadline.
     let mut rounds = Box::pin(reader::run(reader.clone(), inbox));

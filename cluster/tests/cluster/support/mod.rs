@@ -172,9 +172,10 @@ impl Cluster {
             services: Vec::new(),
         };
         let (first, dir, medium) = (cluster.info(name), cluster.dir(name), cluster.disk(name).boot());
-        let commands = match options.secured {
-            true => secure_on(&medium.fs, &dir, &identity, &first, cluster.clock(name)).unwrap(),
-            false => Vec::new(),
+        let commands = if options.secured {
+            secure_on(&medium.fs, &dir, &identity, &first, cluster.clock(name)).unwrap()
+        } else {
+            Vec::new()
         };
         let founding = Founding { commands, ..first.into() };
         node_disk::create_on(&medium, &dir, &identity, Some(founding)).await.unwrap();

@@ -12,7 +12,7 @@
 //!   timeout, and not after the few hundred milliseconds that follow from φ alone. On an unstable
 //!   network, it is dead later, but after at most [`PATIENCE`] timeouts.
 //! - A detector that stalls itself (a paused machine, a busy core) receives no answers, and would
-//!   presume all peers dead. So each call of [`Accrual::look`] adds at most one interval to the
+//!   presume all peers dead. So each call of [`Accrual::check`] adds at most one interval to the
 //!   silence. This follows the idea of Lifeguard that a slow detector should give its peers more
 //!   time (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate
 //!   Failure Detection", DSN-W 2018).
@@ -49,7 +49,7 @@ pub struct Accrual {
     gaps: VecDeque<f64>,
     /// The time since the last answer, without the detector's own stalls.
     silence: Duration,
-    looked: Instant,
+    checked: Instant,
 }
 
 impl Accrual {
@@ -60,7 +60,7 @@ impl Accrual {
             timeout,
             gaps: VecDeque::with_capacity(WINDOW),
             silence: Duration::ZERO,
-            looked: now,
+            checked: now,
         }
     }
 
@@ -79,7 +79,7 @@ impl Accrual {
 
     /// Returns the peer's health at `now`. Call this in each interval, because a call adds at most one
     /// interval to the silence, and more often while the peer [is late](Self::is_late).
-    pub fn look(&mut self, now: Instant) -> Health {
+    pub fn check(&mut self, now: Instant) -> Health {
         self.listen(now);
         match self.silence {
             silence if silence >= self.dead_after() => Health::Dead,
@@ -88,7 +88,7 @@ impl Accrual {
         }
     }
 
-    /// Whether the peer had been silent for an interval at the last look. If not, it stays alive for
+    /// Whether the peer had been silent for an interval at the last check. If not, it stays alive for
     /// one more interval, provided that the timeout is at least two.
     pub fn is_late(&self) -> bool {
         self.silence >= self.interval
@@ -106,8 +106,8 @@ impl Accrual {
     }
 
     fn listen(&mut self, now: Instant) {
-        self.silence += now.saturating_duration_since(self.looked).min(self.interval);
-        self.looked = self.looked.max(now);
+        self.silence += now.saturating_duration_since(self.checked).min(self.interval);
+        self.checked = self.checked.max(now);
     }
 
     /// The mean time between answers plus this number of standard deviations.
@@ -136,7 +136,7 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_millis(250);
     const TIMEOUT: Duration = Duration::from_secs(1);
-    const LOOK: Duration = Duration::from_millis(50);
+    const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
     #[derive(Clone)]
     struct Watched {
@@ -155,8 +155,8 @@ mod tests {
             let end = self.now + time;
             let mut worst = Health::Alive;
             while self.now < end {
-                self.now = (self.now + LOOK).min(end);
-                worst = worst.max(self.accrual.look(self.now));
+                self.now = (self.now + CHECK_INTERVAL).min(end);
+                worst = worst.max(self.accrual.check(self.now));
             }
             worst
         }
@@ -171,8 +171,11 @@ mod tests {
     #[test]
     fn a_peer_is_late_an_interval_before_it_is_suspect() {
         let mut peer = Watched::new();
-        assert_eq!((peer.silent(INTERVAL - LOOK), peer.accrual.is_late()), (Health::Alive, false));
-        assert_eq!((peer.clone().silent(INTERVAL), peer.silent(LOOK)), (Health::Alive, Health::Alive));
+        assert_eq!((peer.silent(INTERVAL - CHECK_INTERVAL), peer.accrual.is_late()), (Health::Alive, false));
+        assert_eq!(
+            (peer.clone().silent(INTERVAL), peer.silent(CHECK_INTERVAL)),
+            (Health::Alive, Health::Alive)
+        );
         assert!(peer.accrual.is_late());
         peer.answers_after(0);
         assert!(!peer.accrual.is_late());
@@ -186,8 +189,8 @@ mod tests {
         }
         assert_eq!(peer.accrual.dead_after(), TIMEOUT);
         assert_eq!(peer.silent(INTERVAL), Health::Alive);
-        assert_eq!(peer.silent(TIMEOUT - INTERVAL - LOOK), Health::Suspect);
-        assert_eq!(peer.silent(LOOK), Health::Dead);
+        assert_eq!(peer.silent(TIMEOUT - INTERVAL - CHECK_INTERVAL), Health::Suspect);
+        assert_eq!(peer.silent(CHECK_INTERVAL), Health::Dead);
         peer.accrual.answered(peer.now);
         assert_eq!(peer.silent(INTERVAL), Health::Alive, "it is back");
         assert_eq!(peer.accrual.dead_after(), TIMEOUT, "its absence does not count as jitter");
@@ -224,7 +227,7 @@ mod tests {
             peer.answers_after(250);
         }
         peer.now += Duration::from_secs(3_600);
-        assert_eq!(peer.accrual.look(peer.now), Health::Alive);
+        assert_eq!(peer.accrual.check(peer.now), Health::Alive);
         assert_eq!(peer.answers_after(50), Health::Alive);
         // The stall does not extend the limit either.
         assert_eq!(peer.accrual.dead_after(), TIMEOUT);

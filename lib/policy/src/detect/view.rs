@@ -25,9 +25,12 @@ pub struct Conflict(String);
 
 impl Conflict {
     fn new(name: &str, holder: &Viewed, second: &Report) -> Self {
-        let place = |server: &str, origin: &Origin| match origin.dir.is_empty() {
-            true => server.to_owned(),
-            false => format!("{server} in {} on host {}", origin.dir, origin.host),
+        let place = |server: &str, origin: &Origin| {
+            if origin.dir.is_empty() {
+                server.to_owned()
+            } else {
+                format!("{server} in {} on host {}", origin.dir, origin.host)
+            }
         };
         Self(format!(
             "the name {name} is already used by the detector {} at {}, which watches {}. A second detector \
@@ -206,11 +209,12 @@ fn same_place(holder: &Viewed, report: &Report) -> bool {
     let known = &holder.origin;
     let new = &report.origin;
     let same_url = holder.lfd_url == report.lfd_url;
-    match known.boot.is_empty() || new.boot.is_empty() {
+    if known.boot.is_empty() || new.boot.is_empty() {
         // Without `/proc`, a detector does not know its boot id.
-        true => same_url,
+        same_url
+    } else {
         // A container that was created again has another host name.
-        false => known.boot == new.boot && known.dir == new.dir && (known.host == new.host || same_url),
+        known.boot == new.boot && known.dir == new.dir && (known.host == new.host || same_url)
     }
 }
 

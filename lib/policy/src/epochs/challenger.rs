@@ -102,10 +102,15 @@ impl Challenger {
         let (location, last) = trail.end();
         let has_waited =
             waited.is_some_and(|open| open.location == *location && open.settled == last.settled);
+        let action = self.action(trail, has_waited);
+        assert!(
+            has_waited || !matches!(action, Action::Replace(_)),
+            "an owner is replaced before the wait has ended"
+        );
         Decision {
             location: location.clone(),
             last: last.clone(),
-            action: self.action(trail, has_waited),
+            action,
             rivals: self.rivals(trail),
             is_partly_blind: trail.unreached().is_some(),
         }

@@ -15,7 +15,7 @@ pub const SAME_TIME: Millis = 60_000;
 /// A smaller difference between the logged time and the wall clocks is not corrected.
 pub const MIN_LEAD: Millis = 1_000;
 /// Without unanimity, the logged time follows clocks that are ahead only after this time: it cannot go back.
-const LASTING: Duration = Duration::from_secs(10);
+const MIN_DURATION: Duration = Duration::from_secs(10);
 
 /// The wall clocks of the voters that have answered, at about one moment.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Clocks {
         let earliest = self.walls.values().copied().min().filter(|wall| *wall >= logged + MIN_LEAD);
         let is_unanimous = voters.len() > 1
             && earliest.is_some_and(|wall| voters.iter().all(|id| self.has_just_reached(**id, wall)));
-        self.ahead_of(logged).filter(|_| is_unanimous || lasted >= LASTING)
+        if is_unanimous || lasted >= MIN_DURATION { self.ahead_of(logged) } else { None }
     }
 
     fn has_just_reached(&self, id: NodeId, wall: Millis) -> bool {
@@ -75,7 +75,7 @@ mod tests {
             (1, &[HOUR], false, true),
         ] {
             let clocks = Clocks { quorum: Quorum::of(0..voters), walls: (0..).zip(walls.to_vec()).collect() };
-            let jumps = [Duration::ZERO, LASTING].map(|lasted| clocks.jump(0, lasted));
+            let jumps = [Duration::ZERO, MIN_DURATION].map(|lasted| clocks.jump(0, lasted));
             assert_eq!(jumps, [at_once, at_last].map(|jumps| jumps.then_some(HOUR)), "{walls:?}");
         }
     }

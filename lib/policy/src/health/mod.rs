@@ -127,7 +127,7 @@ pub fn decide(view: &View, recent: &Recent) -> HealthDecision {
     let answering = view.peers.iter().filter(|(_, peer)| peer.answers);
     HealthDecision {
         peer_causes: answering.map(|(id, peer)| (*id, cause::in_report(*id, &peer.report, view))).collect(),
-        hand_over: causes.iter().filter(|_| is_primary).find_map(hand_over),
+        hand_over: if is_primary { causes.iter().find_map(hand_over) } else { None },
         probes: view.leads() && causes.contains(&Cause::HungSync) && !recent.commits_beside_sync,
         delays_campaign: delays_campaign(view, &causes, recent),
         quorum_is_low: quorum_is_low(view),

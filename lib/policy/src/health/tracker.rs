@@ -50,7 +50,7 @@ impl Tracker {
         report.apply_lag = self.apply_lag(sample);
 
         let before = &self.report;
-        let lasting = |holds: bool, so_far: Duration| if holds { so_far + passed } else { Duration::ZERO };
+        let time_while = |holds: bool, so_far: Duration| if holds { so_far + passed } else { Duration::ZERO };
         let wait = |time: Duration, limit: Duration, before: Wait| Wait {
             time,
             since_long: if time >= limit {
@@ -61,20 +61,21 @@ impl Tracker {
         };
         report.sync = wait(report.sync.time, STALLED_SYNC, before.sync);
         report.reads = wait(reads, SLOW_READS, before.reads);
-        report.block = wait(lasting(!sample.advances, before.block.time), BLOCKED, before.block);
+        report.block = wait(time_while(!sample.advances, before.block.time), BLOCKED, before.block);
         let is_same_stall = before.sync.time >= STALLED_SYNC && report.sync.time >= before.sync.time;
         report.sync_stalls_again = report.sync.time >= STALLED_SYNC
             && if is_same_stall { before.sync_stalls_again } else { before.sync.was_long(HANG) };
 
         let flush = &mut report.flush;
         let stands_still = flush.revision == before.flush.revision;
-        flush.backlog_wait = lasting(flush.backlog_percent >= 100 && stands_still, before.flush.backlog_wait);
+        flush.backlog_wait =
+            time_while(flush.backlog_percent >= 100 && stands_still, before.flush.backlog_wait);
 
         let entries_wait = |it: Sample| it.leading_term.is_some() && it.committed < it.last_index;
         let is_same_wait = entries_wait(self.sample)
             && self.sample.leading_term == sample.leading_term
             && self.sample.committed == sample.committed;
-        report.commit_wait = lasting(entries_wait(sample) && is_same_wait, before.commit_wait);
+        report.commit_wait = time_while(entries_wait(sample) && is_same_wait, before.commit_wait);
 
         self.sample = sample;
         self.report = report.clone();

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::observe::Look;
-use super::{Change, Down, Member, Observer, Other, Seen, Settings, majority, plan};
+use super::observe::Sample;
+use super::{Change, Down, Member, Observation, Observer, Other, Settings, majority, plan};
 use crate::NodeId;
 
 const WITNESS: usize = 0;
@@ -160,24 +160,24 @@ impl World {
         }
     }
 
-    fn seen(&mut self) -> Seen {
-        let looks = self.members.iter().map(|(&id, &(server, _))| {
+    fn seen(&mut self) -> Observation {
+        let samples = self.members.iter().map(|(&id, &(server, _))| {
             let state = self.servers[server];
             let view_dead = !self.view_away && (!state.runs || state.blind || self.other(id).is_some());
             let reached = self.reached(id);
-            (id, Look { view_dead, silent: !reached, steady: reached })
+            (id, Sample { view_dead, silent: !reached, steady: reached })
         });
-        let looks: BTreeMap<NodeId, Look> = looks.collect();
-        let lasting = self.observer.look(&looks, self.now).clone();
+        let samples: BTreeMap<NodeId, Sample> = samples.collect();
+        let durations = self.observer.record(&samples, self.now).clone();
         let members = self.members.iter().map(|(&id, &(server, voter))| Member {
             id,
             name: format!("S{server}"),
             witness: server == WITNESS,
             voter,
-            view_dead: lasting[&id].view_dead,
+            view_dead: durations[&id].view_dead,
             other: self.other(id),
-            silent: lasting[&id].silent,
-            steady: lasting[&id].steady,
+            silent: durations[&id].silent,
+            steady: durations[&id].steady,
             fenced: false,
             overdue: false,
         });
@@ -186,7 +186,7 @@ impl World {
         };
         let strays = self.servers.iter().enumerate().filter(|(_, server)| stray(server));
         let strays = strays.map(|(n, _)| format!("S{n}")).collect();
-        Seen {
+        Observation {
             settings: Settings { target_size: self.target, stabilization: STABILIZATION, relaunch: true },
             view: !self.view_away,
             primary: self.primary,

@@ -31,7 +31,7 @@ mod redundancy;
 #[cfg(test)]
 mod tests;
 
-pub use observe::{Lasting, Look, Observer};
+pub use observe::{Durations, Observer, Sample};
 pub use redundancy::{Part, Watch, missing};
 
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ pub struct Settings {
 
 /// The cluster, as the manager observes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct Observation {
     /// The cluster's settings.
     pub settings: Settings,
     /// Whether a current view is available.
@@ -180,7 +180,7 @@ pub struct Plan {
 }
 
 /// Decides what to do next.
-pub fn plan(seen: &Seen) -> Plan {
+pub fn plan(seen: &Observation) -> Plan {
     let down = seen.down.iter().filter(|down| seen.settings.relaunch && !down.held);
     let mut plan = Plan { launch: down.cloned().collect(), ..Plan::default() };
     for down in seen.down.iter().filter(|down| down.held) {
@@ -238,7 +238,7 @@ pub fn plan(seen: &Seen) -> Plan {
 
 /// The state of one call of [`plan`], while it tries the rules.
 struct Turn<'a> {
-    seen: &'a Seen,
+    seen: &'a Observation,
     primary: NodeId,
     waits: Vec<String>,
     notes: Vec<String>,
@@ -507,24 +507,27 @@ fn replace_or_remove(turn: &mut Turn<'_>, dead: &Member) -> Decision {
     let why = turn.why_dead(dead);
     // A data server does not replace a dead witness here. If there are too few data voters, `fill`
     // promotes one.
-    let successor = turn.newer(dead).filter(|new| !new.voter && turn.steady(new));
-    let spare = successor.or(turn.candidate(false)).filter(|_| !dead.witness);
-    // The witness only votes if at most two data voters are left, or if the floor requires it.
-    let left = turn.data_voters().saturating_sub(1);
-    let needed = left <= 2 || turn.voters().count() <= turn.floor();
-    let witness = turn.candidate(true).filter(|_| !dead.witness && needed);
-    if let Some(decision) = spare.or(witness).and_then(|new| replace(turn, dead, new)) {
-        return Some(decision);
+    if !dead.witness {
+        let successor = turn.newer(dead).filter(|new| !new.voter && turn.steady(new));
+        let spare = successor.or(turn.candidate(false));
+        // The witness only votes if at most two data voters are left, or if the floor requires it.
+        let left = turn.data_voters().saturating_sub(1);
+        let needs_witness = left <= 2 || turn.voters().count() <= turn.floor();
+        let witness = if needs_witness { turn.candidate(true) } else { None };
+        if let Some(decision) = spare.or(witness).and_then(|new| replace(turn, dead, new)) {
+            return Some(decision);
+        }
     }
     if turn.rejoins(dead) {
         // Removing it now would not help: the quorum of the other voters would stay the same.
         turn.waits.push(format!("{why}; its place is kept until the new node has caught up"));
         return None;
     }
-    let (what, change) = match dead.witness {
+    let (what, change) = if dead.witness {
         // A dead witness stays a learner, so that the cluster still expects a witness.
-        true => ("demote", Change::Demote { old: dead.id }),
-        false => ("remove", Change::Remove { old: dead.id }),
+        ("demote", Change::Demote { old: dead.id })
+    } else {
+        ("remove", Change::Remove { old: dead.id })
     };
     turn.allowed(&format!("{what} {dead}"), Some(dead.id), None)
         .then(|| (change, format!("{why}; no server can replace it")))
@@ -576,7 +579,10 @@ fn spare_witness(turn: &mut Turn<'_>) -> Decision {
             .allowed("demote the witness", Some(witness.id), None)
             .then_some((Change::Demote { old: witness.id }, why));
     }
-    let new = turn.candidate(false).filter(|_| data == 2 && target > data)?;
+    if data != 2 || target <= data {
+        return None;
+    }
+    let new = turn.candidate(false)?;
     let why = format!("{new} has caught up as the third data server, so the witness no longer needs to vote");
     turn.allowed(&format!("replace the witness by {new}"), Some(witness.id), Some(new.id))
         .then_some((Change::Replace { old: witness.id, new: new.id }, why))
@@ -656,7 +662,7 @@ impl fmt::Display for Member {
     }
 }
 
-impl Seen {
+impl Observation {
     /// Describes a change as a phrase, such as `remove S3 (node 3)`.
     pub fn describe(&self, change: &Change) -> String {
         let of = |id: &NodeId| {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use stateright::{Checker as _, Model, Property};
 
-use super::{Change, Member, Other, Part, Seen, Settings, Watch, majority, missing, plan};
+use super::{Change, Member, Observation, Other, Part, Settings, Watch, majority, missing, plan};
 use crate::NodeId;
 
 const WITNESS: u8 = 0;
@@ -63,7 +63,7 @@ enum Step {
     Return(u8),
     /// Another voter wins an election.
     Elect(NodeId),
-    Look(usize),
+    Observe(usize),
     Send(usize),
 }
 
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    fn seen(&self) -> Seen {
+    fn seen(&self) -> Observation {
         let member = |(&id, &(server, voter)): (&NodeId, &(u8, bool))| {
             let (node, up) = self.servers[usize::from(server)];
             let other = node.filter(|node| up && *node != id).map(Other::Node);
@@ -126,7 +126,7 @@ impl World {
         let stray = |(server, &(node, runs)): (usize, &(Option<NodeId>, bool))| {
             (runs && node.is_some_and(|id| !self.members.contains_key(&id))).then(|| format!("S{server}"))
         };
-        Seen {
+        Observation {
             settings: Settings { target_size: TARGET, stabilization: Duration::from_secs(5), relaunch: true },
             view: true,
             primary: self.primary,
@@ -157,7 +157,7 @@ impl World {
             }
             Step::Return(server) => self.servers[usize::from(server)].1 = true,
             Step::Elect(id) => self.primary = Some(id),
-            Step::Look(manager) => {
+            Step::Observe(manager) => {
                 let change = plan(&self.seen()).change;
                 self.decided[manager] = change.map(|(change, _)| (decided(&change), self.membership));
             }
@@ -203,7 +203,7 @@ impl World {
             }
             for manager in 0..MANAGERS {
                 world.takes(Step::Send(manager));
-                world.takes(Step::Look(manager));
+                world.takes(Step::Observe(manager));
             }
         }
         false
@@ -322,7 +322,7 @@ impl Model for Managers {
             steps.extend(others.map(Step::Elect));
         }
         for manager in 0..MANAGERS {
-            steps.push(Step::Look(manager));
+            steps.push(Step::Observe(manager));
             if world.decided[manager].is_some() {
                 steps.push(Step::Send(manager));
             }

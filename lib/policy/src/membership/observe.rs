@@ -16,7 +16,7 @@ const LONGEST_STEP: Duration = Duration::from_secs(2);
 
 /// One observation of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Look {
+pub struct Sample {
     /// Whether the member is dead in the view.
     pub view_dead: bool,
     /// Whether the primary has no contact with the member.
@@ -27,7 +27,7 @@ pub struct Look {
 
 /// How long each condition of a member has lasted. `None`: it does not hold now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lasting {
+pub struct Durations {
     /// How long the member has been dead in the view.
     pub view_dead: Option<Duration>,
     /// How long the primary has had no contact with the member.
@@ -39,30 +39,34 @@ pub struct Lasting {
 /// Keeps the times of all members between two observations.
 #[derive(Debug, Default)]
 pub struct Observer {
-    members: BTreeMap<NodeId, Lasting>,
-    looked: Option<Instant>,
+    members: BTreeMap<NodeId, Durations>,
+    sampled: Option<Instant>,
 }
 
 impl Observer {
     /// Records the observations at `now`, and returns how long each condition has lasted. Forgets
-    /// the members that are not in `looks`.
-    pub fn look(&mut self, looks: &BTreeMap<NodeId, Look>, now: Instant) -> &BTreeMap<NodeId, Lasting> {
+    /// the members that are not in `samples`.
+    pub fn record(
+        &mut self,
+        samples: &BTreeMap<NodeId, Sample>,
+        now: Instant,
+    ) -> &BTreeMap<NodeId, Durations> {
         let step =
-            self.looked.map_or(Duration::ZERO, |at| now.saturating_duration_since(at)).min(LONGEST_STEP);
-        self.looked = Some(now);
-        self.members.retain(|id, _| looks.contains_key(id));
-        for (id, look) in looks {
-            let lasting = self.members.entry(*id).or_default();
-            extend(&mut lasting.view_dead, look.view_dead, step);
-            extend(&mut lasting.silent, look.silent, step);
-            extend(&mut lasting.steady, look.steady, step);
+            self.sampled.map_or(Duration::ZERO, |at| now.saturating_duration_since(at)).min(LONGEST_STEP);
+        self.sampled = Some(now);
+        self.members.retain(|id, _| samples.contains_key(id));
+        for (id, sample) in samples {
+            let durations = self.members.entry(*id).or_default();
+            extend(&mut durations.view_dead, sample.view_dead, step);
+            extend(&mut durations.silent, sample.silent, step);
+            extend(&mut durations.steady, sample.steady, step);
         }
         &self.members
     }
 }
 
-fn extend(lasting: &mut Option<Duration>, still: bool, step: Duration) {
-    *lasting = still.then(|| lasting.map_or(Duration::ZERO, |time| time + step));
+fn extend(durations: &mut Option<Duration>, still: bool, step: Duration) {
+    *durations = still.then(|| durations.map_or(Duration::ZERO, |time| time + step));
 }
 
 #[cfg(test)]
@@ -71,8 +75,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn look(id: NodeId, view_dead: bool, silent: bool) -> BTreeMap<NodeId, Look> {
-        BTreeMap::from([(id, Look { view_dead, silent, steady: !silent })])
+    fn sample(id: NodeId, view_dead: bool, silent: bool) -> BTreeMap<NodeId, Sample> {
+        BTreeMap::from([(id, Sample { view_dead, silent, steady: !silent })])
     }
 
     #[test]
@@ -86,9 +90,9 @@ mod tests {
             (3, false, true, (None, Some(2), None)),
             (4, false, false, (None, None, Some(0))),
         ] {
-            let lasting = observer.look(&look(7, view_dead, silent), begin + SECOND * second)[&7];
+            let durations = observer.record(&sample(7, view_dead, silent), begin + SECOND * second)[&7];
             let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
-            let now = (seconds(lasting.view_dead), seconds(lasting.silent), seconds(lasting.steady));
+            let now = (seconds(durations.view_dead), seconds(durations.silent), seconds(durations.steady));
             assert_eq!(now, expected, "second {second}");
         }
     }
@@ -97,12 +101,12 @@ mod tests {
     fn a_stall_of_the_manager_counts_for_one_step() {
         let mut observer = Observer::default();
         let begin = Instant::now();
-        observer.look(&look(7, true, true), begin);
-        let later = observer.look(&look(7, true, true), begin + SECOND * 3_600);
+        observer.record(&sample(7, true, true), begin);
+        let later = observer.record(&sample(7, true, true), begin + SECOND * 3_600);
         assert_eq!(later[&7].silent, Some(LONGEST_STEP));
         // A new node id starts from zero.
         assert_eq!(
-            observer.look(&look(8, true, true), begin + SECOND * 3_601)[&8].silent,
+            observer.record(&sample(8, true, true), begin + SECOND * 3_601)[&8].silent,
             Some(Duration::ZERO)
         );
     }

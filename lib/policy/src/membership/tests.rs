@@ -21,14 +21,14 @@ use std::time::Duration;
 use goldenscript::ArgumentConsumer;
 use test_each_file::test_each_path;
 
-use super::{Down, Member, Other, Seen, Settings, plan};
+use super::{Down, Member, Observation, Other, Settings, plan};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 struct Runner {
-    seen: Seen,
+    seen: Observation,
 }
 
 impl Default for Runner {
@@ -38,7 +38,8 @@ impl Default for Runner {
         let down = Vec::new();
         let strays = Vec::new();
         let refused = Vec::new();
-        let seen = Seen { settings, view: true, primary: None, joint: false, members, down, strays, refused };
+        let seen =
+            Observation { settings, view: true, primary: None, joint: false, members, down, strays, refused };
         Self { seen }
     }
 }

@@ -122,9 +122,10 @@ fn range(format: &str) -> Option<(i64, u64)> {
         bits => bits.parse().ok().filter(|bits: &u32| (8..=64).contains(bits))?,
     };
     let unused = 64 - bits;
-    Some(match format.starts_with('u') {
-        true => (0, u64::MAX >> unused),
-        false => (i64::MIN >> unused, u64::MAX >> (unused + 1)),
+    Some(if format.starts_with('u') {
+        (0, u64::MAX >> unused)
+    } else {
+        (i64::MIN >> unused, u64::MAX >> (unused + 1))
     })
 }
 

@@ -87,7 +87,10 @@ fn operations(
     pairs: &[(String, String)],
 ) -> Vec<OperationDescription> {
     let operation = |variant: Variant<'_>| {
-        let mut input = forms::input(known, kind, variant.content).filter(|_| is_path_word(variant.name))?;
+        if !is_path_word(variant.name) {
+            return None;
+        }
+        let mut input = forms::input(known, kind, variant.content)?;
         input.shift_remove("title");
         let of_fields = input.shift_remove("description");
         let description = variant.description.or(of_fields.as_ref().and_then(Value::as_str));

@@ -22,10 +22,10 @@ const MAX_ORIGINS: usize = 64;
 
 /// The origins of a cluster's members and recent members. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct MemberOrigins(Arc<Mutex<Vec<Seen>>>);
+pub struct MemberOrigins(Arc<Mutex<Vec<Known>>>);
 
 #[derive(Debug)]
-struct Seen {
+struct Known {
     origin: Origin,
     last: Instant,
 }
@@ -45,7 +45,7 @@ impl MemberOrigins {
         let mut seen = self.0.lock();
         for origin in urls.into_iter().filter_map(|url| Origin::parse(url.trim_end_matches('/'))) {
             seen.retain(|old| old.origin != origin);
-            seen.push(Seen { origin, last: now });
+            seen.push(Known { origin, last: now });
         }
         seen.retain(|old| now - old.last < KEEP);
         seen.sort_by_key(|old| Reverse(old.last));
@@ -54,7 +54,7 @@ impl MemberOrigins {
 
     /// Whether a page of this origin comes from a member.
     pub(super) fn contains(&self, page: &Origin) -> bool {
-        self.0.lock().iter().any(|Seen { origin, .. }| {
+        self.0.lock().iter().any(|Known { origin, .. }| {
             let is_same_host =
                 origin.host == page.host || is_localhost(&origin.host) && is_localhost(&page.host);
             is_same_host && origin.scheme == page.scheme && origin.port == page.port
@@ -64,7 +64,7 @@ impl MemberOrigins {
     /// The origins as sources of a content security policy (CSP). A CSP cannot name an IPv6 address,
     /// or a host with `_`, so their sources permit the port on any host.
     pub fn csp_sources(&self) -> Vec<String> {
-        let source = |Seen { origin: Origin { scheme, host, port }, .. }: &Seen| {
+        let source = |Known { origin: Origin { scheme, host, port }, .. }: &Known| {
             let host = match host {
                 Host::Ip(ip) if ip.is_ipv4() => ip.to_string(),
                 Host::Name(name) if !name.contains('_') => name.clone(),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_millis(100);
 /// The demand is high when the sum reaches this.
 const THRESHOLD: Duration = Duration::from_millis(25);
-/// Then it stays high for this long, so that a slow sync does not send all connections home.
+/// Then it stays high for this long, so that a slow sync does not send all connections back.
 const HOLD: Duration = Duration::from_millis(500);
 /// One in this many polls is timed. It is odd, because polls that read and write alternate.
 const SAMPLE: u32 = 7;
@@ -28,7 +28,7 @@ pub(super) enum Size {
     /// Two. Both serve connections, and the second pays only for a large crowd.
     #[default]
     Small,
-    /// Enough to leave the one at home to Raft and apply.
+    /// Enough to leave the main thread to Raft and apply.
     Large,
 }
 

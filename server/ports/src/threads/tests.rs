@@ -51,11 +51,11 @@ impl Client {
 /// Keeps both connections busy until they have moved.
 async fn crowd([first, second]: &mut [Client; 2]) {
     let moving = async { while tokio::join!(first.is_away(2), second.is_away(2)) != (true, true) {} };
-    timeout(PATIENCE, moving).await.expect("they stay at home");
+    timeout(PATIENCE, moving).await.expect("they stay on the main thread");
 }
 
 #[tokio::test]
-async fn connections_leave_their_home_only_while_several_are_busy() {
+async fn connections_leave_the_main_thread_only_while_several_are_busy() {
     let threads = Threads::own(3);
     let mut clients = [Client::connect(&threads).await, Client::connect(&threads).await];
     for _ in 0..50 {
@@ -79,14 +79,14 @@ async fn aborting_the_task_of_a_connection_closes_it_while_it_is_away() {
 }
 
 #[tokio::test]
-async fn a_socket_that_is_away_needs_nothing_from_its_home() {
+async fn a_socket_that_is_away_needs_nothing_from_the_main_thread() {
     let (threads, (client, mut server)) = (Threads::own(2), sockets().await);
     let echo = async move {
         let byte = server.read_u8().await?;
         server.write_u8(byte).await
     };
     threads.0.clients.handle().unwrap().spawn(echo);
-    // From here on, the thread at home is blocked.
+    // From here on, the main thread is blocked.
     let mut client = client.into_std().unwrap();
     client.set_nonblocking(false).unwrap();
     client.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -49,7 +49,7 @@ pub(in crate::http) async fn overview(
     overview.findings = facts.acute_findings(&app.node.health_causes_by_name());
     // An empty replica reads as version 1 too, but it is not ready.
     if app.node.ready()
-        && let Some(finding) = not_served(app.pipeline.look(|reader| Ok(reader.versions().cluster))?)
+        && let Some(finding) = not_served(app.pipeline.read_state(|reader| Ok(reader.versions().cluster))?)
     {
         overview.writable = false;
         overview.findings.insert(0, finding);

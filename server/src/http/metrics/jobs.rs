@@ -13,7 +13,7 @@ use crate::schedules;
 const MAX_QUEUES: usize = 200;
 
 pub(super) fn add(scrape: &mut Scrape, pipeline: &Pipeline) -> Result<(), RequestError> {
-    let (count, queues) = pipeline.look(|reader| {
+    let (count, queues) = pipeline.read_state(|reader| {
         // The rows of an embedder's own service `jobs` have other types.
         let is_built_in = reader.versions().services.contains_key(Queues::NAME);
         let read = |view: &View<'_>| (census::count(view), census::first(view, MAX_QUEUES));

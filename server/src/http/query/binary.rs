@@ -25,7 +25,7 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
 /// Returns `None` if the usual query has to answer, which also reports each error.
 pub(super) fn read(app: &App, caller: &Caller, fields: &str, point: ReadPoint) -> Option<Vec<u8>> {
     let Name { key, .. } = from_params(fields).ok()?;
-    let read = app.pipeline.look_as(caller, |machine, user| {
+    let read = app.pipeline.read_state_as(caller, |machine, user| {
         if let Err(missing) = user.check_query(app.node.state().registry(), Kv::NAME, "get", fields) {
             return Ok(Err(missing));
         }

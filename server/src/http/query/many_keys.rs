@@ -38,7 +38,7 @@ pub(in crate::http) async fn ask(app: &App, caller: &Caller, request: &mut Reque
     let read = async {
         let point = app.pipeline.read_point(caller, level).await?;
         loop {
-            let (revision, (answer, waits)) = app.pipeline.look_as(caller, |machine, user| {
+            let (revision, (answer, waits)) = app.pipeline.read_state_as(caller, |machine, user| {
                 if let Err(missing) = user.check_needs(|need| query.needs(need)) {
                     return Ok(Err(missing));
                 }

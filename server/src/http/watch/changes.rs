@@ -216,7 +216,7 @@ impl<'a> Poll<'a> {
     async fn read(&mut self, point: ReadPoint, is_last: bool) -> Result<Changed, ErrorResponse> {
         let Self { app, caller, .. } = *self;
         loop {
-            let step = app.pipeline.look_as(caller, |machine, user| {
+            let step = app.pipeline.read_state_as(caller, |machine, user| {
                 match check_keys(&app.node, user, &self.filter) {
                     Ok(()) => self.step(machine, point, is_last).map(Ok),
                     Err(missing) => Ok(Err(missing)),

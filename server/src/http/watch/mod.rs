@@ -477,7 +477,7 @@ impl Watch {
             return Ok(changed);
         }
         let node = &self.app.node;
-        let user = self.app.pipeline.look_as(&self.caller, |_, user| Ok(user.clone()))?;
+        let user = self.app.pipeline.read_state_as(&self.caller, |_, user| Ok(user.clone()))?;
         if self.keys.is_some() {
             check_keys(node, &user, &self.filter)?;
         } else {

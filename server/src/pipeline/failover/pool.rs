@@ -150,7 +150,14 @@ impl Pool {
         let Session { id, acked, last, .. } = *session;
         session.last += count;
         session.reservations += 1;
-        Some(Reservation { pool: self, session: id, first: last + 1, acked, taken, seen: Seen::default() })
+        Some(Reservation {
+            pool: self,
+            session: id,
+            first: last + 1,
+            acked,
+            taken,
+            seen: Observed::default(),
+        })
     }
 }
 
@@ -161,12 +168,12 @@ pub(super) struct Reservation<'a> {
     first: u64,
     acked: u64,
     taken: Instant,
-    pub(super) seen: Seen,
+    pub(super) seen: Observed,
 }
 
 /// What the outcomes of a reservation's commands have shown about the session.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct Observed {
     pub(super) is_alive: bool,
     pub(super) is_full: bool,
     /// It has ended, or somebody else has used it.

@@ -251,7 +251,8 @@ async fn a_transaction_with_a_script_obeys_its_watched_keys() {
     let [primary, follower, _third] = start().await;
     let watch =
         |view: &quorate_service::View<'_>| keyspace::watch(view, 0, [Key { database: 0, name: b"n" }]);
-    let watched = primary.scripts.pipeline.look(|reader| reader.view(Store::NAME, watch)).unwrap().unwrap();
+    let watched =
+        primary.scripts.pipeline.read_state(|reader| reader.view(Store::NAME, watch)).unwrap().unwrap();
     let items = [Item::Call(call("INCR n")), Item::Eval(script(ADD, "n")), Item::Call(call("GET n"))];
     let exec = || {
         follower.scripts.exec(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::cli::text::output::Output;
 use crate::cli::text::terminal::whole;
 
-/// Pause between two looks at the cluster.
+/// Pause between two polls of the cluster.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
 
 /// Prints the reason for a wait whenever it changes.

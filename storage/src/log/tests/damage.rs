@@ -98,9 +98,10 @@ async fn a_log_that_is_cut_at_any_length_survives_a_write_and_a_second_start() {
         log.purge(log_id(1, 248)).await.unwrap();
         append(&mut log, entries(1, 249..250)).await;
         let start = log.disk_bytes() as usize;
-        match is_vote {
-            true => log.save_vote(&vote(2)).await.unwrap(),
-            false => append(&mut log, vec![entry_of(1, 250, 3_700), entry_of(1, 251, 200)]).await,
+        if is_vote {
+            log.save_vote(&vote(2)).await.unwrap()
+        } else {
+            append(&mut log, vec![entry_of(1, 250, 3_700), entry_of(1, 251, 200)]).await
         }
         let end = log.disk_bytes() as usize;
         let whole_log = log.mark();

@@ -132,7 +132,7 @@ async fn replace_twice(s3: &Port, store: Store) {
     ok!("the location has the last write of its owner");
 }
 
-/// Starts empty peers. If they must ask, restarts them with the word that they print.
+/// Starts empty peers. If they must ask, restarts them with the confirmation that they print.
 async fn start_empty(site: &mut Cluster, asks: bool) {
     start(site).await;
     if asks {

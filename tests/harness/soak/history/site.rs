@@ -65,7 +65,7 @@ pub(super) async fn until_asks(site: &Cluster) -> String {
         words.dedup();
         ensure(words.len() == 1, &words).map(|()| words.remove(0))
     };
-    site.until("all peers ask for a word", probe).await
+    site.until("all peers ask for a confirmation", probe).await
 }
 
 /// Checks that the empty peers have challenged the cluster `id`, and wait because it has answered.

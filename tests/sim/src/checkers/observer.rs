@@ -119,7 +119,7 @@ impl Observer {
 
     /// Returns the revision of the hash; `None` if the server has failed.
     fn note_hash(&self, server: &'static str, node: &Node) -> Option<u64> {
-        let standing = node.state().standing().ok()?;
+        let standing = node.state().summary().ok()?;
         self.report(|checkers| checkers.hashes.note(server, standing.revision, standing.hash));
         Some(standing.revision)
     }

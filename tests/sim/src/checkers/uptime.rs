@@ -1,5 +1,5 @@
 //! How far the cluster's uptime may advance. It follows a monotonic clock, and stops one election
-//! time-out after the cluster has lost its primary or its majority.
+//! timeout after the cluster has lost its primary or its majority.
 
 use std::ops::Range;
 use std::time::Duration;

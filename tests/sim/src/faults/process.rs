@@ -10,7 +10,7 @@ use crate::agent;
 use crate::cluster::{Cluster, Machine};
 use crate::world::Process;
 
-/// Mostly longer than the detectors' time-out and `stabilization` together.
+/// Mostly longer than the detectors' timeout and `stabilization` together.
 const STAGGER: Duration = Duration::from_secs(4);
 
 /// Chooses a process on each victim: mostly the server, sometimes a detector or a manager.

@@ -383,9 +383,10 @@ impl Joins {
     /// Checks that a member that reports a new address no longer answers at the old one. Otherwise
     /// its directory was copied, and both copies would vote.
     async fn check_has_left(&self, id: NodeId, known: &NodeInfo, info: &NodeInfo) -> Result<()> {
-        let has_left = match id == self.core.id {
-            true => info.peer == self.core.info.peer,
-            false => known.peer == info.peer || !self.lanes.answers_at(id, &known.peer).await,
+        let has_left = if id == self.core.id {
+            info.peer == self.core.info.peer
+        } else {
+            known.peer == info.peer || !self.lanes.answers_at(id, &known.peer).await
         };
         if has_left {
             return Ok(());

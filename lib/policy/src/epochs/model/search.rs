@@ -93,9 +93,11 @@ impl Search {
             return vec![Action::Create];
         }
         let polls = (0..PLACES).filter(|place| site.serves() && site.polls(*place)).map(Action::Poll);
-        polls
-            .chain([Action::Challenge, Action::EndWait].into_iter().filter(|_| site.is_challenging()))
-            .collect()
+        let mut steps = Vec::from_iter(polls);
+        if site.is_challenging() {
+            steps.extend([Action::Challenge, Action::EndWait]);
+        }
+        steps
     }
 
     fn is_idle(&self, world: &World, at: Id) -> bool {
@@ -227,8 +229,10 @@ impl Search {
             world.broken = world.broken.or(self.broken_by_replacement(world, at, place, last));
         }
         let facts = &mut world.facts[place];
-        for challenger in last.challengers.iter().filter(|_| last.kind == Kind::Challenge) {
-            facts.was_answered[id_of(challenger)] = true;
+        if last.kind == Kind::Challenge {
+            for challenger in &last.challengers {
+                facts.was_answered[id_of(challenger)] = true;
+            }
         }
         facts.was_answered[at] = false;
         facts.was_silent = false;
@@ -407,8 +411,8 @@ impl Model for Search {
         let Scenario { sites, mishaps, max_mishaps, .. } = self.scenario;
         for at in 0..sites.len() {
             let free = [Action::Start, Action::BackUp, Action::Reconnect, Action::Sleep];
-            let mishaps = mishaps.iter().copied().filter(|_| world.mishaps < max_mishaps);
-            let all = Self::steps(&world.sites[at]).into_iter().chain(free).chain(mishaps);
+            let mishaps = if world.mishaps < max_mishaps { mishaps } else { &[] };
+            let all = Self::steps(&world.sites[at]).into_iter().chain(free).chain(mishaps.iter().copied());
             actions.extend(all.filter(|it| self.is_possible(world, at, *it)).map(|it| (at, it)));
         }
     }

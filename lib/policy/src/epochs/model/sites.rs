@@ -81,7 +81,8 @@ impl Turn<'_> {
                 Without::Rule(Rule::LaterEpochVoidsConfirmation) => {
                     site.confirmation.as_ref().map(|_| trail.end().1.confirmation(trail.end().0))
                 }
-                _ => site.confirmation.clone().filter(|_| !site.serves()),
+                _ if site.serves() => None,
+                _ => site.confirmation.clone(),
             },
             asks: site.asks,
             time_ms: self.time_ms(),
@@ -134,7 +135,7 @@ impl Turn<'_> {
     /// A new cluster starts. It has `replaced` these clusters, and must fence them in the `unfenced` places.
     pub(super) fn serve(&mut self, replaced: Vec<Id>, unfenced: Vec<Place>) -> Option<()> {
         let id = name(self.at);
-        let inherited = self.site().parent.filter(|_| !replaced.is_empty());
+        let inherited = if replaced.is_empty() { None } else { self.site().parent };
         let inherited = inherited.map(|parent| self.world.sites[parent].replaced).unwrap_or_default();
         let site = self.site();
         site.phase = Phase::Serving;

@@ -2,7 +2,7 @@
 //!
 //! The owner has one server, which is the slowest case. It repeats `follow_current_location` of
 //! `server/src/backups/poll.rs`: it sleeps for [`POLL`], and then reads, asks its quorum, and creates. The
-//! challengers are as fast as possible: they look at any instant, and their requests take no time.
+//! challengers are as fast as possible: they poll at any instant, and their requests take no time.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ enum Action {
     OwnerWakes,
     OwnerReads,
     OwnerFinishes,
-    ChallengerLooks(usize),
+    ChallengerPolls(usize),
 }
 
 impl World {
@@ -91,7 +91,7 @@ impl World {
 }
 
 impl Timers {
-    fn look(&self, world: &mut World, at: usize) {
+    fn poll_as_challenger(&self, world: &mut World, at: usize) {
         world.watches.resize(world.watches.len().max(at + 1), Stopwatch::default());
         let wait = match self.without {
             Without::Rule(Rule::WaitOutlastsPolls) => 2 * POLL,
@@ -143,7 +143,7 @@ impl Model for Timers {
             Owner::Reading => Some(Action::OwnerReads),
             Owner::Finishing(_) => Some(Action::OwnerFinishes),
         });
-        actions.extend((0..self.challengers.min(world.watches.len() + 1)).map(Action::ChallengerLooks));
+        actions.extend((0..self.challengers.min(world.watches.len() + 1)).map(Action::ChallengerPolls));
     }
 
     fn next_state(&self, before: &World, action: Action) -> Option<World> {
@@ -169,7 +169,7 @@ impl Model for Timers {
                 }
                 world.deadline = world.now + POLL;
             }
-            Action::ChallengerLooks(at) => self.look(&mut world, at),
+            Action::ChallengerPolls(at) => self.poll_as_challenger(&mut world, at),
         }
         Some(world)
     }

@@ -46,7 +46,7 @@ impl<'a> Reservation<'a> {
         let target =
             target.filter(|size| !status.membership.joint && status.membership.voters.len() <= *size);
         let usable = machines.len().min(target.unwrap_or(usize::MAX));
-        // This first look keeps a long wait from writing to the log twice a second.
+        // This first read keeps a long wait from writing to the log twice a second.
         match judge(status, name) {
             Answer::Yes(_) => self.take_and_judge().await,
             Answer::NotYet(reason) if !members.contains(name) || usable < MIN_SERVERS => {

@@ -54,7 +54,7 @@ fn read_stdin() -> io::Result<String> {
 }
 
 /// Checks the token of a node that has joined already, and returns it if it is of the node's cluster.
-/// Otherwise the join command would start the cluster that `data` holds, without a word.
+/// Otherwise the join command would start the cluster that `data` holds, and say nothing.
 pub(super) fn check_same_cluster(
     token: JoinToken,
     data: &Path,

@@ -13,7 +13,7 @@ use crate::cli::connection::connect::runtime;
 use crate::cli::text::output::CliError;
 use crate::node::systemd;
 
-/// Interval at which a waiting node shows systemd that it lives, and looks again.
+/// Interval at which a waiting node shows systemd that it lives, and checks again.
 pub(super) const PULSE: Duration = Duration::from_secs(1);
 
 /// Runs `work`. Returns `None` if a signal has stopped it.

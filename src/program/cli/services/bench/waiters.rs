@@ -12,7 +12,7 @@ use super::load::Shared;
 
 /// Maximum number of waiters that join the queue at the same time.
 const AT_ONCE: u32 = 64;
-/// The pause between two looks at the queue.
+/// The pause between two polls of the queue.
 const PAUSE: Duration = Duration::from_millis(5);
 /// The time for the last long polls to arrive, and for the client's spare connections to come to rest.
 const SETTLING: Duration = Duration::from_secs(3);

@@ -46,7 +46,7 @@ const PATTERN_MAX: usize = 1 << 20;
 /// Default number of messages of `/history`.
 const HISTORY: u32 = 20;
 /// The next step if the outcome of a line is unknown.
-const LOOK: &str = "/history and /list show whether it was applied";
+const HOW_TO_CHECK: &str = "/history and /list show whether it was applied";
 
 const EXAMPLE: &str = "\
 Examples:
@@ -251,7 +251,10 @@ impl Session {
     async fn cut_short(&mut self, lines: &mut Lines) {
         if let Some(line) = self.under_way.take() {
             self.note_end(Exit::Unknown);
-            Output::note(&format!("`{}`: outcome unknown, because the chat ended; {LOOK}", line.trim()));
+            Output::note(&format!(
+                "`{}`: outcome unknown, because the chat ended; {HOW_TO_CHECK}",
+                line.trim()
+            ));
         }
         if let Ok(Some(_)) = timeout(UNSENT, lines.recv()).await {
             self.note_end(Exit::Failed);
@@ -362,7 +365,9 @@ impl Session {
                     return false;
                 }
                 let error = match error {
-                    Error::Unknown(failure) => Error::Unknown(Box::new(Failure { next: LOOK, ..*failure })),
+                    Error::Unknown(failure) => {
+                        Error::Unknown(Box::new(Failure { next: HOW_TO_CHECK, ..*failure }))
+                    }
                     error => error,
                 };
                 self.printer.note(format!("`{}`: {error}", line.trim())).await;

@@ -43,7 +43,7 @@ const ADDRESSES: &str = "unknown path or method; this front end has GET /stocks,
                          POST /orders, GET /orders, GET /orders/{numbers}, GET /leader, GET /cache, \
                          GET /metrics and GET /healthz";
 /// Maximum time to look for a server at the start.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_LIMIT: Duration = Duration::from_secs(1);
 /// The pause before the cluster is asked again for its leader.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of order numbers in a request. The service has the same limit.
@@ -90,7 +90,7 @@ pub(super) async fn serve(
         .with_state(front);
     let stopped = terminated(&Os).map_err(CliError::failed)?;
     Output::note(&format!("the front end listens on http://{address}"));
-    if let Err(error) = client.with_timeout(LOOK).cluster().await {
+    if let Err(error) = client.with_timeout(CHECK_LIMIT).cluster().await {
         Output::note(&format!("waiting for the cluster: {error}"));
     }
     let known = client.clone();

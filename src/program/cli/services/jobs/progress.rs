@@ -9,7 +9,7 @@ use quorate_client::Task;
 use tokio::time::interval;
 
 /// Interval at which the worker reads the file.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 /// Number of bytes to read from the end of the file.
 const TAIL: u64 = 4_096;
 
@@ -45,9 +45,9 @@ impl<'a> ProgressFile<'a> {
 
     /// Reports the last line regularly. Never returns.
     pub(super) async fn follow(&self) {
-        let mut looks = interval(LOOK);
+        let mut polls = interval(POLL);
         loop {
-            looks.tick().await;
+            polls.tick().await;
             self.report();
         }
     }

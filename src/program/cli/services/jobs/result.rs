@@ -41,7 +41,7 @@ pub(super) fn is_passing(error: &Error, cluster_has_answered: bool) -> bool {
     }
 }
 
-/// Waits until the job ends, through all passing errors.
+/// Waits until the job ends, through all transient errors.
 async fn wait_for(client: &Client, id: u64) -> Result<Reply<JobResult>, Error> {
     loop {
         match client.jobs().wait(id).await {

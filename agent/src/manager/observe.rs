@@ -16,7 +16,7 @@ use quorate_cluster::node::CAUGHT_UP;
 use quorate_machine::Settings;
 use quorate_policy::hashes::DIFFER;
 use quorate_policy::membership::{
-    self, Change, Down, Lasting, Look, Member, Observer, Other, Part, Seen, Watch, missing,
+    self, Change, Down, Durations, Member, Observation, Observer, Other, Part, Sample, Watch, missing,
 };
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::{Kind, signed};
@@ -27,7 +27,7 @@ use reqwest::header::CONTENT_TYPE;
 use tokio::time::timeout;
 
 use crate::detectors::gfd::MANAGER;
-use crate::detectors::lasting::LastingProblem;
+use crate::detectors::recurring::RecurringProblem;
 use crate::detectors::{DetectorError, refused};
 
 /// Maximum time to wait for a server's answer. The server itself waits up to half a second for each
@@ -212,7 +212,7 @@ async fn ask(client: &Client, url: &str) -> Option<Cluster> {
 pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View>)) -> DetectorError {
     let url = format!("{}?from={MANAGER}", paths::url(&gfd, paths::gfd::WATCH));
     let mut followed = false;
-    let mut problem = LastingProblem::default();
+    let mut problem = RecurringProblem::default();
     loop {
         let answer = match timeout(ASK, client.send(signed(client.get(&url), Kind::Rm))).await {
             Ok(Ok(answer)) if is_stream(&answer) => Ok(answer),
@@ -268,7 +268,7 @@ pub(super) fn seen(
     observer: &mut Observer,
     refused: Vec<(Change, String)>,
     now: Instant,
-) -> Seen {
+) -> Observation {
     let dead = |name: &str| {
         view.and_then(|view| view.member(name)).is_some_and(|member| member.state == Health::Dead)
     };
@@ -276,19 +276,20 @@ pub(super) fn seen(
     let primary = cluster.and_then(Cluster::leader).map(|leader| leader.node_id);
     let servers = || cluster.into_iter().flat_map(|cluster| &cluster.servers);
     let primary_is_low = cluster.and_then(Cluster::leader).is_some_and(|leader| leader.disk_low);
-    let looks = servers().map(|server| {
+    let samples = servers().map(|server| {
         let heard = server.heard == Some(true);
         // Writes need room on a majority, so a vote for a low disk could stop them.
         let may_vote = server.voter || !server.disk_low || primary_is_low;
         let steady = may_vote && server.ready && server.lag.is_some_and(|lag| lag <= CAUGHT_UP);
         let view_dead = dead(&server.name) || other(server).is_some();
-        let look = Look { view_dead, silent: primary.is_some() && !heard, steady };
-        (server.node_id, look)
+        let sample = Sample { view_dead, silent: primary.is_some() && !heard, steady };
+        (server.node_id, sample)
     });
-    let looks = looks.collect();
-    let lasting = observer.look(&looks, now);
+    let samples = samples.collect();
+    let durations = observer.record(&samples, now);
     let members = servers().map(|server| {
-        let Lasting { view_dead, silent, steady } = lasting.get(&server.node_id).copied().unwrap_or_default();
+        let Durations { view_dead, silent, steady } =
+            durations.get(&server.node_id).copied().unwrap_or_default();
         let (id, name, voter) = (server.node_id, server.name.clone(), server.voter);
         let (witness, fenced, other) =
             (server.role == Role::Witness, server.state == Some(ServerState::Fenced), other(server));
@@ -304,7 +305,7 @@ pub(super) fn seen(
         let (name, incarnation) = (member.name.clone(), member.incarnation);
         Down { name, incarnation, held: member.held }
     });
-    Seen {
+    Observation {
         settings: policy_settings(settings),
         view: view.is_some(),
         primary,
@@ -341,7 +342,7 @@ fn other(cluster: &Cluster, server: &Server, view: &View) -> Option<Other> {
 /// Returns the names of the live data servers, and for each whether it is a voter that is ready and
 /// has caught up.
 pub(super) fn present<'a>(
-    seen: &'a Seen,
+    seen: &'a Observation,
     cluster: Option<&Cluster>,
     view: Option<&View>,
 ) -> BTreeMap<&'a str, bool> {
@@ -399,23 +400,27 @@ pub(super) mod tests {
     #[test]
     fn a_new_primary_has_time_to_reach_the_other_servers() {
         let (mut observer, begin) = (Observer::default(), Instant::now());
-        let mut look = |cluster: &Cluster, secs: u64| -> String {
+        let mut sample = |cluster: &Cluster, secs: u64| -> String {
             let now = begin + Duration::from_secs(secs);
             let seen = seen(Some(cluster), None, None, &mut observer, Vec::new(), now);
             present(&seen, Some(cluster), None).into_keys().collect::<Vec<_>>().join(" ")
         };
         assert_eq!(
-            look(&cluster([None, None], [false, false]), 0),
+            sample(&cluster([None, None], [false, false]), 0),
             "S1 S2 S3",
             "the primary was just elected"
         );
-        assert_eq!(look(&cluster([None, Some(20)], [false, true]), 1), "S1 S2 S3");
+        assert_eq!(sample(&cluster([None, Some(20)], [false, true]), 1), "S1 S2 S3");
         assert_eq!(
-            look(&cluster([None, Some(2_000)], [false, false]), 2),
+            sample(&cluster([None, Some(2_000)], [false, false]), 2),
             "S1 S2",
             "the primary lost contact with S3"
         );
-        assert_eq!(look(&cluster([None, Some(20)], [false, true]), 4), "S1 S2 S3");
-        assert_eq!(look(&cluster([None, Some(20)], [false, true]), 6), "S2 S3", "no contact with S1 for 5 s");
+        assert_eq!(sample(&cluster([None, Some(20)], [false, true]), 4), "S1 S2 S3");
+        assert_eq!(
+            sample(&cluster([None, Some(20)], [false, true]), 6),
+            "S2 S3",
+            "no contact with S1 for 5 s"
+        );
     }
 }

@@ -19,7 +19,7 @@ const PATIENCE: u32 = 4;
 
 /// The latest question.
 #[derive(Debug, Default)]
-pub(super) struct Lookout(Mutex<Option<Sighting>>);
+pub(super) struct ReplacementCheck(Mutex<Option<Sighting>>);
 
 #[derive(Debug)]
 struct Sighting {
@@ -49,7 +49,7 @@ impl Transport {
     }
 
     async fn primary_since(&self, route: &Route, began: Instant) -> Option<Url> {
-        let mut latest = self.lookout.0.lock().await;
+        let mut latest = self.replacement.0.lock().await;
         if let Some(sighting) = latest.as_ref().filter(|sighting| sighting.asked > began) {
             return sighting.primary.clone();
         }

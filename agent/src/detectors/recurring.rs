@@ -2,18 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-/// Interval at which a lasting problem is logged again.
+/// Interval at which a recurring problem is logged again.
 pub(crate) const LOG_AGAIN: Duration = Duration::from_secs(60);
 
 /// A problem that each attempt may find again. It is logged when it begins, when its cause changes,
 /// and then every [`LOG_AGAIN`].
 #[derive(Debug, Default)]
-pub(crate) struct LastingProblem {
+pub(crate) struct RecurringProblem {
     /// The cause, and when it was last logged. `None` while there is no problem.
     logged: Option<(String, Instant)>,
 }
 
-impl LastingProblem {
+impl RecurringProblem {
     /// Records that the problem exists at `now`. Returns whether to log it.
     pub(crate) fn found(&mut self, cause: &str, now: Instant) -> bool {
         let known = self.logged.as_ref().is_some_and(|(known, logged)| {
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn a_lasting_problem_is_logged_once_per_interval() {
-        let (mut problem, begin) = (LastingProblem::default(), Instant::now());
+        let (mut problem, begin) = (RecurringProblem::default(), Instant::now());
         let after = |secs| begin + Duration::from_secs(secs);
         assert!(!problem.ended());
         assert!(problem.found("no answer", begin));
