@@ -95,10 +95,10 @@ async fn release(cluster: Cluster) {
         [("export --from backups", "expected/export"), ("node secret --data d1", "expected/secret")]
     {
         if cluster.dir().join(file).exists() {
-            // The releases did not record the time of a TTL.
-            sh(&format!(r#"cd '{dir}'; quorate {line} | sed 's/,"as_of_ms":[0-9]*//' | cmp - {file}"#))
-                .await
-                .expect(0);
+            // Releases before 0.7.0 did not record the time of a TTL.
+            let edit =
+                if read(&cluster, file).contains("as_of_ms") { "" } else { r#"s/,"as_of_ms":[0-9]*//"# };
+            sh(&format!("cd '{dir}'; quorate {line} | sed '{edit}' | cmp - {file}")).await.expect(0);
             ok!("`{line}` prints what the release has printed");
         }
     }

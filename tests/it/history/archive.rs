@@ -285,10 +285,10 @@ async fn replays_to_the_same_hashes(recording: &str, program: Option<PathBuf>) -
     let cluster = Cluster::new(Setup { secured: true, program, ..Setup::bare(1) }).await;
     sh(&cluster, &format!("tar -xzf '{}/pins/{recording}'", env!("CARGO_MANIFEST_DIR"))).await.expect(0);
     sh(&cluster, "quorate backup verify backups").await.expect(0).says("verified the archive");
-    // The release did not record the time of a TTL.
-    sh(&cluster, r#"quorate export --from backups | sed 's/,"as_of_ms":[0-9]*//' | cmp - keys.jsonl"#)
-        .await
-        .expect(0);
+    // Releases before 0.7.0 did not record the time of a TTL.
+    let compare = r#"grep -q as_of_ms keys.jsonl || edit='s/,"as_of_ms":[0-9]*//'
+        quorate export --from backups | sed "${edit:-}" | cmp - keys.jsonl"#;
+    sh(&cluster, compare).await.expect(0);
     let (restored, run) = restore(&cluster, &[]).await;
     run.says(std::fs::read_to_string(cluster.dir().join("state")).expect("a recorded state").trim());
     restored
@@ -299,12 +299,19 @@ async fn the_archive_of_version_4_replays_to_the_same_hashes() {
     replays_to_the_same_hashes("archives/v0.4.0.tar.gz", None).await;
 }
 
-/// `record-archive.sh` says what it has.
 #[tokio::test]
 async fn the_archive_of_version_6_replays_to_the_same_hashes() {
     let restored = replays_to_the_same_hashes("archives/v0.6.0.tar.gz", Some(example("turnstile"))).await;
     let attempts = restored.soon("query turnstile attempts name=ada --json").await.json();
     assert_eq!(attempts["value"], 2, "version 6 keeps what a refused command has written");
+}
+
+/// `record-archive.sh` says what it has.
+#[tokio::test]
+async fn the_archive_of_version_7_replays_to_the_same_hashes() {
+    let restored = replays_to_the_same_hashes("archives/v0.7.0.tar.gz", Some(example("turnstile"))).await;
+    let attempts = restored.soon("query turnstile attempts name=ada --json").await.json();
+    assert_eq!(attempts["value"], 1, "version 7 discards what a refused command has written");
 }
 
 #[tokio::test]

@@ -15,15 +15,15 @@ is_archived() { quorate backup list backups --json | jq -e '.[-1].archive_until'
 
 both_kinds() {
     post register/set '{"name":"both","text":"off"}'
-    post counter/add '{"name":"both","amount":100}'
+    refused wrong_kind post counter/add '{"name":"both","amount":100}'
     post register/append '{"name":"both","text":"line"}'
-    post keys/transaction '{"if":[{"equal":{"register":"both","value":"offline"}}],"then":[{"add":{"counter":"both","amount":1}}]}'
+    post keys/transaction '{"if":[{"equal":{"key":"both","value":"offline"}}],"then":[{"set":{"key":"both","value":1}}]}'
     redis 'INCR both' 'APPEND both 7' 'SET changing 41' 'SET changing text' 'SET changing 42'
 
-    # Removing the counter reveals the register.
-    post register/set '{"name":"revealed","text":"old"}'
-    post counter/add '{"name":"revealed","amount":1}'
-    post counter/delete '{"name":"revealed"}'
+    # Only this name has both kinds.
+    post register/set '{"text":"old"}'
+    post counter/add '{"amount":1}'
+    post counter/delete '{}'
 
     quorate kv set code 748213
     quorate kv set code 748213
@@ -53,9 +53,9 @@ cancelled_jobs() {
     job=$(quorate jobs submit --queue unique --unique report first)
     quorate jobs cancel "$job"
     quorate jobs submit --queue unique --unique report second
-    quorate jobs retry "$job"
+    refused "$job" quorate jobs retry "$job"
     quorate jobs work --queue unique --until-empty -- true
-    quorate jobs schedule add fridays --cron '0 3 */2 * 5' --queue unique weekly
+    quorate jobs schedule add fridays --cron '0 3 */2 * +5' --queue unique weekly
 }
 
 lost_permission() {
@@ -63,7 +63,7 @@ lost_permission() {
     quorate token create holder --allow 'locks=write' >holder.token
     lease=$(as holder call locks acquire name=kept ttl_ms=3600000 --json | jq -e .lease)
     quorate token update holder --allow '*=read' --allow 'locks:other*=write'
-    as holder lease renew "$lease"
+    refused lease_forbidden as holder lease renew "$lease"
     quorate token revoke holder
 }
 
@@ -89,7 +89,7 @@ refusing_service() {
 
 recording=$(new_recording archives)
 quorate cluster set checkpoint-interval 1s
-quorate backup schedule --every 1h --to backups --continuous
+quorate backup schedule --every 1h --to backups
 soon is_archived
 
 both_kinds
@@ -103,6 +103,7 @@ coordinate archived
 work archived
 schedule archived
 limit archived
+revise archived
 
 # The server archives the rest of its log before it exits.
 kill "$server"

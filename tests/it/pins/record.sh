@@ -26,6 +26,7 @@ coordinate stored
 work stored
 schedule stored
 limit stored
+revise stored
 quorate backup create backups --json | state >expected/snapshot
 quorate export --from backups >expected/export
 quorate node secret --data d1 >expected/secret
@@ -46,6 +47,7 @@ coordinate logged
 work logged
 schedule logged
 limit logged
+revise logged
 request v1/status | state >expected/log
 kill -KILL "$server"
 wait

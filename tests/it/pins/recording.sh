@@ -143,3 +143,21 @@ limit() {
     expect cluster/tokens "counter:$1/*=write"
     expect "counter/get?name=$1/single" '"value":3,'
 }
+
+# revise NAME: writes the data that cluster version 7 has added, under names that begin with NAME.
+revise() {
+    local key=$1/revised queue=$1-cancelled first second job
+    first=$(post kv/set '{"key":"'"$key"'","value":"a","ttl_ms":'$DAY'}' | jq -e .mod_revision)
+    second=$(post kv/set '{"key":"'"$key"'","value":"b","if_revision":'"$first"',"keep_ttl":true}' | jq -e .mod_revision)
+    refused compare_failed post kv/delete '{"key":"'"$key"'","if_revision":'"$first"'}'
+    refused wrong_kind post counter/add '{"name":"'"$key"'","amount":1}'
+    post kv/set '{"key":"'"$1"'/doomed/a","value":"1"}'
+    post kv/delete_prefix '{"prefix":"'"$1"'/doomed/"}'
+    job=$(quorate jobs submit --queue "$queue" --unique report first)
+    post queues/cancel '{"queue":"'"$queue"'","id":'"$job"',"state":"ready"}'
+
+    expect "kv/get?key=$key" "\"mod_revision\":$second"
+    expect "keys/ttl?register=$key" '"ttl_ms":86'
+    expect "keys/get?counter=$1/doomed/a" '"exists":false'
+    expect "queues/find?queue=$queue&unique=report" '"id":null'
+}
