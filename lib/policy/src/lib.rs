@@ -22,7 +22,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_policy::membership::{Change, Member, Seen, Settings, plan};
+//! use quorate_policy::membership::{Change, Member, Observation, Settings, plan};
 //!
 //! let hour = Duration::from_secs(3_600);
 //! let live = |id: u64, voter: bool| Member {
@@ -38,7 +38,7 @@
 //!     overdue: false,
 //! };
 //! let dead = Member { view_dead: Some(hour), silent: Some(hour), steady: None, ..live(3, true) };
-//! let seen = Seen {
+//! let seen = Observation {
 //!     settings: Settings { target_size: 3, stabilization: Duration::from_secs(10), relaunch: true },
 //!     view: true,
 //!     primary: Some(1),

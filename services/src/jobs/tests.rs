@@ -121,10 +121,17 @@ fn finished_jobs_make_room_before_the_cluster_is_full() {
     cluster.system(&SystemCommand::Set { name: "max-state-size".to_owned(), value: "2MiB".to_owned() });
     let is_kept =
         |cluster: &Cluster, id: u64| cluster.replicas.query("jobs", "status", &format!("id={id}")).is_ok();
-    for id in 2..2_500_u64 {
-        cluster.post("submit", json!({"payload": "x".repeat(1 << 10)}));
-        cluster.post("cancel", json!({"id": id}));
-        assert!(is_kept(&cluster, id.saturating_sub(999).max(2)), "too few of {id} jobs are kept");
+    let command = |cluster: &Cluster, name, fields: Value| {
+        Command::sessionless("jobs", cluster.replicas.encode("jobs", name, &fields.to_string()).unwrap())
+    };
+    for first in (2..2_500_u64).step_by(100) {
+        let submit = command(&cluster, "submit", json!({"payload": "x".repeat(1 << 10)}));
+        let cancel = |id| command(&cluster, "cancel", json!({"id": id}));
+        let commands = Vec::from_iter((first..first + 100).flat_map(|id| [submit.clone(), cancel(id)]));
+        let outcomes = cluster.replicas.apply(0, &commands);
+        assert!(outcomes.iter().all(|outcome| matches!(outcome.result, DeltaResult::Reply(_))), "{first}");
+        let oldest = (first + 100).saturating_sub(1_000).max(2);
+        assert!(is_kept(&cluster, oldest), "too few of {first} jobs are kept");
     }
     assert!(!is_kept(&cluster, 2));
 }

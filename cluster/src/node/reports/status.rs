@@ -13,7 +13,6 @@ use quorate_storage::state_machine::Summary;
 use crate::error::{Code, NodeError};
 use crate::message::{NodeStatus, OptionalPorts, Reply, Request};
 use crate::node::Node;
-use crate::node::parts::{Parts, Requests};
 use crate::node::requests::mode::settings;
 use crate::node::shared::lanes::ASK;
 use crate::node::shared::log_ids::show_log_id;
@@ -116,8 +115,10 @@ impl Node {
     /// # Errors
     /// When it is not ready. The error has the reason.
     pub fn check_ready(&self) -> Result<(), NodeError> {
-        let Parts { core, lifecycle, requests, .. } = &*self.parts;
-        let Requests { admission, mode, .. } = requests;
+        let core = &self.parts.core;
+        let lifecycle = &self.parts.lifecycle;
+        let admission = &self.parts.requests.admission;
+        let mode = &self.parts.requests.mode;
         lifecycle.check_readable()?;
         if lifecycle.draining() {
             return Err(NodeError::not_applied(Code::ShuttingDown, "this server is shutting down"));
@@ -145,7 +146,8 @@ impl Node {
     /// # Errors
     /// When the settings cannot be read.
     pub fn awaits_vote(&self) -> Result<bool, NodeError> {
-        let Parts { core, state, .. } = &*self.parts;
+        let core = &self.parts.core;
+        let state = &self.parts.state;
         let voter_sets = core.voter_sets();
         if voter_sets.iter().all(|voters| voters.contains(&core.id)) {
             return Ok(false);
@@ -176,8 +178,11 @@ impl Node {
     /// # Errors
     /// When the state cannot be read.
     pub fn status(&self) -> Result<NodeStatus, NodeError> {
-        let Parts { core, lifecycle, state, requests, .. } = &*self.parts;
-        let Requests { clock, admission, .. } = requests;
+        let core = &self.parts.core;
+        let lifecycle = &self.parts.lifecycle;
+        let state = &self.parts.state;
+        let clock = &self.parts.requests.clock;
+        let admission = &self.parts.requests.admission;
         let joins = &self.parts.members.joins;
         let Summary { applied, revision, time, hash, dirty_bytes } =
             state.summary().map_err(|e| lifecycle.broken(&e))?;
@@ -296,7 +301,8 @@ impl Node {
 
     /// Returns a member's status and, if it is not ready, the reason.
     async fn ask_with_reason(&self, id: NodeId, info: &NodeInfo) -> (Option<NodeStatus>, Option<String>) {
-        let Parts { core, lanes, .. } = &*self.parts;
+        let core = &self.parts.core;
+        let lanes = &self.parts.lanes;
         let reports = &self.parts.peers.reports;
         if id == core.id {
             return match self.status() {
