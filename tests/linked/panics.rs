@@ -36,7 +36,17 @@ async fn a_query_that_panics_is_asked_once_and_stops_no_server() {
 pub(crate) async fn a_panic_without_a_dry_run_is_named_and_a_mended_build_continues(kind: Kind) {
     let mut cluster = fragile(Setup::nodes(3)).await;
     cluster.cli("client add 5").await.expect(0);
-    cluster.cli("call shares divide among=0 note=<$secret> --timeout 2s").await.ok().expect_err("no reply");
+    // On a busy machine, the time limit can end before the command is sent.
+    let send = async || {
+        cluster
+            .cli("call shares divide among=0 note=<$secret> --timeout 2s")
+            .await
+            .ok()
+            .expect_err("no reply");
+        let has_panicked = |name: &String| cluster.server(name).log().contains("service panicked");
+        ensure(cluster.names().iter().any(has_panicked), "no server has panicked")
+    };
+    cluster.until("the command is in the log", send).await;
     // Each node keeps its data, and launches its server again.
     let primary = cluster
         .until("a server has panicked twice", async || {

@@ -40,7 +40,7 @@ enum GateCommand {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum GateQuery {
-    Look {},
+    Read {},
 }
 
 impl Gate {
