@@ -39,6 +39,8 @@ server=$!
 soon request readyz --fail
 # The longest TTL of a session or a lease. TTLs count only the time in which the cluster runs.
 DAY=86400000
+# The longest TTL of a key. It also counts the time since the recording, so only its deadline stays the same.
+DECADE=315360000000
 session=$(request v1/sessions -d '{"name":"ada","ttl_ms":'$DAY'}' | jq -e .session)
 
 # post PATH JSON [CURL OPTION…]: sends a command in the session, and prints its reply.
@@ -67,19 +69,19 @@ coordinate() {
     post locks/acquire '{"name":"'"$1"'","ttl_ms":'$DAY',"wait_ms":'$DAY',"value":"bob"}'
     post counter/add '{"name":"'"$1"'/fenced","amount":1}' -H "Quorate-Fence: $token"
     post keys/set '{"register":"'"$1"'/leased","value":"here","lease":'"$lease"'}'
-    post keys/transaction '{"then":[{"add":{"counter":"'"$1"'/timed","amount":3,"max":5,"ttl_ms":'$DAY'}}]}'
+    post keys/transaction '{"then":[{"add":{"counter":"'"$1"'/timed","amount":3,"max":5,"ttl_ms":'$DECADE'}}]}'
     post keys/set '{"counter":"'"$1"'/expired","value":1,"ttl_ms":100}'
     soon is_expired "$1/expired"
     post limits/take '{"name":"'"$1"'","rate":1,"per_ms":'$DAY',"burst":9,"amount":2}'
     large=$(seq -s , 1000)
     post register/set '{"name":"'"$1"'/large","text":"'"$large"'"}' >/dev/null
-    redis "SET $1/binary \"\\x00\\xff\" PX $DAY" "EVAL 'return redis.call(\"INCR\", KEYS[1])' 1 $1/scripted" \
+    redis "SET $1/binary \"\\x00\\xff\" PX $DECADE" "EVAL 'return redis.call(\"INCR\", KEYS[1])' 1 $1/scripted" \
         'SELECT 1' MULTI "SET \"$1\\xff\" $large" "INCRBY $1 7" EXEC
 
     expect "locks/held?token=$token" '"held":true'
     expect "locks/show?name=$1" '"value":"bob"'
     expect "keys/get?register=$1/leased" "\"lease\":$lease"
-    expect "keys/ttl?counter=$1/timed" '"ttl_ms":86'
+    expect "keys/ttl?counter=$1/timed" '"deadline":31536'
     expect "limits/get?name=$1" '"full_in_ms":172'
     expect "register/get?name=$1/large" "\"$large\""
     expect "keys/get?register=$1/binary" '"base64":"AP8="'
@@ -99,9 +101,9 @@ work() {
     quorate token create "$1" --allow '*=read' >/dev/null
     quorate token rotate "$1" --grace 90d >/dev/null
     post keys/set '{"counter":"'"$1"'/postponed","value":1,"ttl_ms":3600000}'
-    post keys/set '{"counter":"'"$1"'/postponed","value":2,"ttl_ms":'$DAY'}'
+    post keys/set '{"counter":"'"$1"'/postponed","value":2,"ttl_ms":'$DECADE'}'
 
-    expect "keys/ttl?counter=$1/postponed" '"ttl_ms":86'
+    expect "keys/ttl?counter=$1/postponed" '"deadline":31536'
     expect "quorate-queues/find?queue=$1&unique=monday" "\"id\":$job"
     expect "jobs/status?id=$job" '"fence":true'
     expect "jobs/queues?prefix=$1" '"paused":true'
@@ -147,7 +149,7 @@ limit() {
 # revise NAME: writes the data that cluster version 7 has added, under names that begin with NAME.
 revise() {
     local key=$1/revised queue=$1-cancelled first second job
-    first=$(post kv/set '{"key":"'"$key"'","value":"a","ttl_ms":'$DAY'}' | jq -e .mod_revision)
+    first=$(post kv/set '{"key":"'"$key"'","value":"a","ttl_ms":'$DECADE'}' | jq -e .mod_revision)
     second=$(post kv/set '{"key":"'"$key"'","value":"b","if_revision":'"$first"',"keep_ttl":true}' | jq -e .mod_revision)
     refused compare_failed post kv/delete '{"key":"'"$key"'","if_revision":'"$first"'}'
     refused wrong_kind post counter/add '{"name":"'"$key"'","amount":1}'
@@ -157,7 +159,7 @@ revise() {
     post queues/cancel '{"queue":"'"$queue"'","id":'"$job"',"state":"ready"}'
 
     expect "kv/get?key=$key" "\"mod_revision\":$second"
-    expect "keys/ttl?register=$key" '"ttl_ms":86'
+    expect "keys/ttl?register=$key" '"deadline":31536'
     expect "keys/get?counter=$1/doomed/a" '"exists":false'
     expect "queues/find?queue=$queue&unique=report" '"id":null'
 }

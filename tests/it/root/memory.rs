@@ -1,10 +1,11 @@
 //! The most expensive legal requests, several at a time, against a server with 256 MiB of memory.
 
-use axum::http::Request;
 use axum::http::header::CONTENT_LENGTH;
+use axum::http::{Request, Response};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use h2::{RecvStream, SendStream};
 use quorate_harness::wire::Connection;
 use quorate_harness::{Cluster, PATIENCE, Setup, http, seed};
 use rand::rngs::StdRng;
@@ -110,8 +111,8 @@ async fn ask_redis(cluster: &Cluster, requests: &str) -> Connection {
 }
 
 /// Sends a request 10,000 times over HTTP/2, with the start of its `body`. Reads only the heads of the
-/// responses, and returns their statuses.
-async fn flood_http2(cluster: &Cluster, request: Request<()>, body: Option<Bytes>) -> Vec<u16> {
+/// responses.
+async fn flood_http2(cluster: &Cluster, request: Request<()>, body: Option<Bytes>) -> Flood {
     let mut streams = Vec::new();
     for _ in 0..10 {
         let socket = TcpStream::connect(cluster.server("S1").listen.address()).await.expect("a connection");
@@ -129,7 +130,16 @@ async fn flood_http2(cluster: &Cluster, request: Request<()>, body: Option<Bytes
         }
     }
     let answers = timeout(PATIENCE, join_all(streams)).await.expect("all responses");
-    answers.iter().filter_map(|(response, _)| Some(response.as_ref().ok()?.status().as_u16())).collect()
+    Flood(answers.into_iter().filter_map(|(response, stream)| Some((response.ok()?, stream))).collect())
+}
+
+/// The responses stay unread until this is dropped.
+struct Flood(Vec<(Response<RecvStream>, SendStream<Bytes>)>);
+
+impl Flood {
+    fn has_status(&self, status: u16) -> bool {
+        self.0.iter().any(|(response, _)| response.status() == status)
+    }
 }
 
 async fn check_peak(cluster: &Cluster, work: impl Future<Output = ()>) {
@@ -212,8 +222,8 @@ async fn unfinished_small_bodies_on_http2_leave_half_of_the_memory_to_the_data()
     let request = Request::post(format!("{}/v1/batch", cluster.url("S1"))).header(CONTENT_LENGTH, 16_384);
     let work = async {
         let body = Bytes::from(vec![b' '; 16_383]);
-        let statuses = flood_http2(&cluster, request.body(()).expect("a request"), Some(body)).await;
-        assert!(statuses.contains(&408), "no body has waited");
+        let flood = flood_http2(&cluster, request.body(()).expect("a request"), Some(body)).await;
+        assert!(flood.has_status(408), "no body has waited");
     };
     let peak = cluster.peak_memory(work).await;
     assert!((1..=MEMORY / 2).contains(&peak), "the server has used {} MiB", peak >> 20);
@@ -228,8 +238,14 @@ async fn unread_medium_responses_on_http2_stay_within_the_memory() {
     crate::support::until_applied(&cluster, "S1", "register/set", body).await;
     let request = Request::get(format!("{}/v1/register/get?name=medium", cluster.url("S1")));
     let work = async {
-        let statuses = flood_http2(&cluster, request.body(()).expect("a request"), None).await;
-        assert!(statuses.contains(&200) && statuses.contains(&429), "some must be served, and some refused");
+        let request = request.body(()).expect("a request");
+        // On a busy machine, most reads of one flood time out before its responses have filled their share.
+        let mut floods = Vec::<Flood>::new();
+        while !floods.iter().any(|flood| flood.has_status(429)) {
+            assert!(floods.len() < 5, "no request was refused");
+            floods.push(flood_http2(&cluster, request.clone(), None).await);
+        }
+        assert!(floods[0].has_status(200), "no request was served");
     };
     check_peak(&cluster, work).await;
 }
