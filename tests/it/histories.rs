@@ -217,7 +217,8 @@ async fn histories_are_linearizable_while_servers_are_killed() {
 /// A paused primary does not know that it was replaced. Its clients must not notice that.
 #[tokio::test]
 async fn histories_are_linearizable_while_the_primary_is_paused() {
-    let cluster = Cluster::for_failover().await;
+    // The pauses cause the elections. With a short election timeout, a busy machine would cause them all the time.
+    let cluster = Cluster::start(3).await;
     let recording = Recording::start(&cluster, &["linearizable"]).await;
     for _ in 0..3 {
         recording.progress(&cluster).await;
