@@ -69,7 +69,8 @@ impl Threads {
         Self(Arc::new(Shared { clients, handshakes, ..Shared::default() }))
     }
 
-    /// Serves a connection in a new task. It has the caller's main thread, and is covered if the caller is.
+    /// Serves a connection in a new task. The task begins on the caller's main thread. The standby thread
+    /// covers it if it covers the caller.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         if matches!(self.0.clients, Pool::None) {
             return standby::spawn_abortable(connection);

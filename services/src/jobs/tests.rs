@@ -1,4 +1,5 @@
-//! Tests of what depends on the cluster version. `testdata/jobs*` covers the rest.
+//! Tests of what depends on the cluster version, and what other tests need from the private tables.
+//! `testdata/jobs*` covers the rest.
 
 use quorate_machine::Registry;
 use quorate_machine::SystemCommand;
