@@ -4,9 +4,10 @@
 #   scripts/test.sh               most unit tests, the golden scripts, a seed of the simulator, and
 #                                 each feature on a real cluster
 #   scripts/test.sh all           every test that needs only Rust
-#   scripts/test.sh rest          the tests of `all` that the first command leaves out
-#   scripts/test.sh extra         linters, the clients, the promises, and the tests that need other
-#                                 programs or root, which `cargo test` ignores
+#   scripts/test.sh rest          the tests of `all` that neither the first command nor `long` runs
+#   scripts/test.sh extra         linters, the clients and the promises
+#   scripts/test.sh long          the long tests of `all`, the browser, the scenarios, and the tests that
+#                                 need other programs or root, which `cargo test` ignores
 #   scripts/test.sh release       packages, containers, Kubernetes, the upgrade from the last release, the long
 #                                 scenarios and searches, and the short forms of the drills and soak tests
 #   scripts/test.sh quick         the format, and the unit and simulated tests
@@ -16,7 +17,7 @@
 # Exit codes: 0 nothing failed, 1 a check failed or a selection was empty, 2 wrong arguments.
 set -euo pipefail
 
-if [[ ! $* =~ ^(|all|rest|extra|release|quick|(extra\ )?[a-z_-]+::[^\ ]*)$ ]]; then
+if [[ ! $* =~ ^(|all|rest|extra|long|release|quick|(extra\ )?[a-z_-]+::[^\ ]*)$ ]]; then
     sed -n '2,/^set -/s/^# \?//p' "${BASH_SOURCE[0]}" >&2
     exit 2
 fi
@@ -27,22 +28,33 @@ source scripts/lib/release_checks.sh
 
 # Tests on real processes, sockets or disks mostly wait, so more of them than cores can run at once.
 cores=$(nproc)
-WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores)
+WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores [shared]=$((cores + 1)))
 # The examples are programs that some tests start.
 readonly ALL_TESTS=(build --tests --example={buggy,fragile,guard,next_version,turnstile})
 
-queue_rest() {
-    # These mostly wait for the end of a challenge.
-    tests others it::node::lineage::
-    # The models take longest.
-    tests units quorate_policy::
-    tests processes it:: linked::
-    repeat_with QUORATE_TEST_TLS=1 processes it::kills:: cluster::{partitions,members,removals,forgeries}::
-    tests processes storage:: quorate_{server,client}::
-    queue units doctests cargo test "${SHARED_BUILD[@]}" --locked --doc
-    tests units .
-    skip "$(grep -cv '^storage::.*_process$' "$scratch/ignored")" "the tests of \`scripts/test.sh extra\`"
+# These search through many histories, or run a dozen processes with the timeouts of production.
+readonly LONG_TESTS=(
+    it::node::{failover,lineage,migration,peers,recovery,repair,rotation,stopping}::
+    it::{chaos,dev,dev_watch,histories,kills,lists,local_cluster,manager,recovery}::
+    it::jobs::deaths:: it::chat::{a_crowd,input::a_chat_from_a_pipe} it::callers::ten_thousand
+    linked::advice:: cluster::checkpoints::a_repair_may quorate_policy::epochs::model::
+)
+
+# All tests of these functions share one lane. An idle cluster takes CPU time too, so with more tests at once,
+# a slow machine spends its time on heartbeats and elections.
+queue_long_tests() {
+    tests shared "${LONG_TESTS[@]}"
+    repeat_with QUORATE_TEST_TLS=1 shared it::kills:: cluster::{partitions,members,removals,forgeries}::
 }
+
+queue_rest() {
+    queue shared doctests cargo test "${SHARED_BUILD[@]}" --locked --doc
+    tests shared .
+    skip "$(grep -cv '^storage::.*_process$' "$scratch/ignored")" "the tests of \`scripts/test.sh extra\` and \`long\`"
+}
+
+# share LANE PATTERN…: as `tests`, but in the shared lane.
+share() { tests shared "${@:2}"; }
 
 prepare_extra() {
     install_tools
@@ -62,21 +74,31 @@ case $* in
         ;;
     all)
         build_tests "${ALL_TESTS[@]}"
-        each_basic_test tests tests
+        each_basic_test share share
+        queue_long_tests
         queue_rest
         ;;
     rest)
         build_tests "${ALL_TESTS[@]}"
-        each_basic_test omit tests
+        each_basic_test omit share
+        omit shared "${LONG_TESTS[@]}"
         queue_rest
         ;;
     extra)
         prepare_extra
+        queue_builds
         queue_linters
+        queue_clients
+        queue_promises
+        ;;
+    long)
+        prepare_extra
+        each_basic_test omit omit
+        queue_long_tests
+        run_checks
         queue_dashboard
         run_checks
-        queue_builds
-        queue_clients
+        queue_patroni
         queue_scenarios
         queue_ignored_tests
         ;;

@@ -8,8 +8,9 @@
 readonly BASIC_TARGETS=(--lib --test={golden,it,seeds,tickets} --exclude=quorate-{client,cluster,policy,server,program})
 # shellcheck disable=SC2034 # for scripts/test.sh
 readonly BASIC_LEAVES_OUT='This command leaves out:
-  the other tests that need only Rust                               scripts/test.sh rest (or: all)
-  linters, clients, the browser, compatibility and the drill        scripts/test.sh extra
+  the other tests that need only Rust                               scripts/test.sh all
+  linters, clients and compatibility                                scripts/test.sh extra
+  nodes under faults, the browser, and the tests that need root     scripts/test.sh long
   packages, containers, Kubernetes, the upgrade and soak tests      scripts/test.sh release'
 
 # A test on a real cluster for each feature of the README. The slow ones come first.

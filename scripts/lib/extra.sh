@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The checks of `scripts/test.sh extra`, each with what it needs.
+# The checks of `scripts/test.sh extra` and `long`, each with what it needs.
 
 source scripts/lib/needs.sh
 
@@ -33,6 +33,7 @@ queue_linters() {
     check units '' cargo fmt --all --check
     check units shellcheck lint_shell
     check units npm-packages npm run --prefix server/dashboard lint
+    check units npm-packages npm run --prefix server/dashboard check-built
     check units npm-packages npm run --prefix sdk/typescript lint
     check units npm-packages eslint --config tests/it/redis/eslint.config.js tests/it/{redis,clients} benches/{features,queues}
     check units pip-packages lint_python
@@ -70,14 +71,12 @@ queue_builds() {
 
 # Beside the clusters of other checks, the browser would get too little of the CPU.
 queue_dashboard() {
-    check clients npm-packages npm run --prefix server/dashboard check-built
     check clients 'npm-packages chromium' with_server npm test --prefix server/dashboard
 }
 
 queue_clients() {
     check clients pip-packages with_server env -C sdk/python python3 -m pytest --quiet
     check clients pip-packages test_example shop
-    LIMIT=600 check clients 'pip-packages initdb' with_server env -C sdk/patroni python3 -B -m pytest --quiet -p no:cacheprovider
     check clients npm-packages with_server npm test --prefix sdk/typescript
     check clients 'git-history pip-packages npm-packages' scripts/promises.sh clients
     export QUORATE_TEST_CLIENTS=rust
@@ -86,12 +85,19 @@ queue_clients() {
     ignored clients cc it::clients::
 }
 
+queue_promises() {
+    scenario clients '' upgrade
+    scenario clients curl compatibility
+}
+
+queue_patroni() {
+    LIMIT=600 check clients 'pip-packages initdb' with_server env -C sdk/patroni python3 -B -m pytest --quiet -p no:cacheprovider
+}
+
 queue_scenarios() {
     local name
-    scenario heavy '' upgrade
     for name in active passive recovery; do scenario others '' "$name"; done
     for name in doctor backup; do scenario others cc "$name"; done
-    scenario others curl compatibility
     scenario others 'cc openssl' certificate
 }
 
@@ -117,8 +123,8 @@ queue_ignored_tests() {
     ignored others fish it::command_line::completions::fish
     ignored others script it::locks::terminal::
     ignored others 7000-open-files it::{hostile::limits,web::places}::idle_connections linked::peers::foreign
-    # scripts/test.sh release runs it.
-    take ignored it::node::stopping::
+    # The tiers `extra` and `release` run these.
+    take ignored it::clients:: it::node::stopping::
     # Other tests start these as their child processes.
     take ignored storage::{damage::worker,power_cut::writer,rules::directory::holder,rules::repairs::threadless}_process
     [[ ! -s $scratch/ignored ]] || fail "scripts/lib/extra.sh does not name these ignored tests: $(<"$scratch/ignored")"

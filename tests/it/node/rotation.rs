@@ -48,7 +48,16 @@ async fn restart_with(cluster: &Cluster, name: &str, keys: ClusterKeys) {
 
 async fn finish(cluster: &Cluster, name: &str) {
     ALL.iter().for_each(|name| cluster.advance_clock(name, Duration::from_secs(120)));
-    cluster.server(name).soon("cluster ca rotate --finish").await;
+    // An attempt that has timed out may have finished. The next one then says so.
+    let attempt = async || {
+        let run = cluster.server(name).admin("cluster ca rotate --finish").await;
+        ensure(run.code == 0 || says_finished(&run.stderr), run.stderr)
+    };
+    cluster.until("the rotation is finished", attempt).await;
+}
+
+fn says_finished(error: &str) -> bool {
+    error.contains("not being replaced") && !error.contains("incomplete")
 }
 
 fn check_keys(cluster: &Cluster, expected: &ClusterKeys) {
@@ -112,7 +121,7 @@ async fn a_repeated_finish_reaches_a_member_that_an_earlier_primary_has_missed()
 
     let repeat = async || {
         let run = first.admin("cluster ca rotate --finish").await;
-        ensure(run.stderr.contains("not being replaced") && !run.stderr.contains("incomplete"), run.stderr)
+        ensure(says_finished(&run.stderr), run.stderr)
     };
     cluster.until("all servers have answered", repeat).await;
     check_keys(&cluster, &rotating.without_earlier());

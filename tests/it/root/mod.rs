@@ -1,4 +1,4 @@
-//! Tests that need root, because they mount small disks or create namespaces. `scripts/test.sh extra`
+//! Tests that need root, because they mount small disks or create namespaces. `scripts/test.sh long`
 //! runs them if it can.
 
 mod disk_full;

@@ -14,7 +14,7 @@ use quorate_server::doctor::finding;
 pub(crate) use self::doctor::Doctor;
 
 /// Gives each test the name of its kind, so that no kind counts twice. A test that says what it needs gets its
-/// own namespaces, and is left to `scripts/test.sh extra`.
+/// own namespaces, and is left to `scripts/test.sh long`.
 macro_rules! tests {
     ($($kind:ident: $test:path $(, $needs:literal)?;)*) => {
         $(tests!(@one $kind $test $(, $needs)?);)*

@@ -41,7 +41,7 @@ const MORE_KILLS: usize = 40;
 /// Number of power cuts before a new file system is created.
 const CUTS_PER_DISK: u64 = 8;
 
-/// Tests that need root. `scripts/test.sh extra` runs them.
+/// Tests that need root. `scripts/test.sh long` runs them.
 mod root {
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests that need a small disk, and therefore root. `scripts/test.sh extra` runs them.
+//! Tests that need a small disk, and therefore root. `scripts/test.sh long` runs them.
 
 use super::installs::{beside_the_state, copied};
 use super::*;
