@@ -37,7 +37,9 @@ readonly LONG_TESTS=(
     it::node::{failover,lineage,migration,peers,recovery,repair,rotation,stopping}::
     it::{chaos,dev,dev_watch,histories,kills,lists,local_cluster,manager,recovery}::
     it::jobs::deaths:: it::chat::{a_crowd,input::a_chat_from_a_pipe} it::callers::ten_thousand
-    linked::advice:: cluster::checkpoints::a_repair_may quorate_policy::epochs::model::
+    it::threads::threads_start_under_load quorate_server::tests::memory::clients_keep_most
+    cluster::{checkpoints::a_repair_may,snapshots::an_install_may}
+    linked::advice:: quorate_policy::epochs::model:: seeds::
 )
 
 # All tests of these functions share one lane. An idle cluster takes CPU time too, so with more tests at once,
