@@ -32,7 +32,7 @@ WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores [shared]=$((cor
 # The examples are programs that some tests start.
 readonly ALL_TESTS=(build --tests --example={buggy,fragile,guard,next_version,turnstile})
 
-# These search through many histories, or run a dozen processes with the timeouts of production.
+# The slowest tests. Most search through many histories, or run a dozen processes with the timeouts of production.
 readonly LONG_TESTS=(
     it::node::{failover,lineage,migration,peers,recovery,repair,rotation,stopping}::
     it::{chaos,dev,dev_watch,histories,kills,lists,local_cluster,manager,recovery}::
@@ -42,8 +42,8 @@ readonly LONG_TESTS=(
     linked::advice:: quorate_policy::epochs::model:: seeds::
 )
 
-# All tests of these functions share one lane. An idle cluster takes CPU time too, so with more tests at once,
-# a slow machine spends its time on heartbeats and elections.
+# The next three functions use one narrow lane. An idle cluster takes CPU time too, so a slow machine that runs
+# many clusters spends its time on heartbeats and elections.
 queue_long_tests() {
     tests shared "${LONG_TESTS[@]}"
     repeat_with QUORATE_TEST_TLS=1 shared it::kills:: cluster::{partitions,members,removals,forgeries}::
