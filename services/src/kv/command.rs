@@ -6,7 +6,7 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::appended;
-use crate::keys::{self, Expiry, Transacted, Value};
+use crate::keys::{Expiry, Transacted, Value};
 
 /// A command of the service `kv`. If a condition does not hold, it is refused with `compare_failed`, and the
 /// field `current` has the `value` and the `mod_revision` of the key.
@@ -78,7 +78,7 @@ pub struct Set {
     /// Up to 256 KiB. A number is the same as its digits.
     pub value: Value,
     /// The time to live, from 1 ms to 3,650 days.
-    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = keys::MAX_TTL_MS)))]
+    #[cfg_attr(feature = "schemas", schemars(range(min = 1, max = crate::keys::MAX_TTL_MS)))]
     pub ttl_ms: Option<Millis>,
     /// A lease of the caller. The key expires when the lease ends.
     pub lease: Option<u64>,
