@@ -27,16 +27,17 @@ queue_other_builds() {
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
 }
 
-short_drill() { PROGRAM_DIR=drill short_form drill "$@"; }
+optimised() { PROGRAM_DIR=drill short_form "$@"; }
 
-# A drill judges pauses and elections, so it needs an optimised program, and nothing may run beside it.
+# These judge pauses and elections, so they need an optimised program, and nothing may run beside them.
 queue_drills() {
     cargo build --locked --profile drill --bin quorate
+    check heavy '' optimised soak/failover 1
     # With this seed, the first round rotates a token and restarts the proxy.
-    LIMIT=900 check heavy '' short_drill --minutes 2.5 --seed 341 \
+    LIMIT=900 check heavy '' optimised drill --minutes 2.5 --seed 341 \
         --only rotate-ca,mode,rotate-token,restart-proxy,dns-down,partition,full-disk,kill,pause,reboot,power-cut,wipe
-    LIMIT=900 check heavy 'root ip nginx' short_drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
-    LIMIT=900 check heavy 'root ip' short_drill --calm --minutes 1.5 --seed 1 --only refill,cpu-quota
+    LIMIT=900 check heavy 'root ip nginx' optimised drill --hard --minutes 1.5 --seed 1 --only clock-step,copy,wrong-mtu
+    LIMIT=900 check heavy 'root ip' optimised drill --calm --minutes 1.5 --seed 1 --only refill,cpu-quota
 }
 
 queue_long_runs() {
@@ -53,7 +54,6 @@ queue_soaks() {
     local name
     for name in idle jitter jobs replacements; do check others git short_form "soak/$name" 1; done
     check others '' short_form soak/repair 1 kill
-    check others '' short_form soak/failover 1
     # As a test, criterion runs each benchmark once.
     check cargo '' with_server cargo test "${SHARED_BUILD[@]}" --locked --bench commit_latency
     for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
