@@ -39,7 +39,7 @@ readonly LONG_TESTS=(
     it::jobs::deaths:: it::chat::{a_crowd,input::a_chat_from_a_pipe} it::callers::ten_thousand
     it::threads::threads_start_under_load quorate_server::tests::memory::clients_keep_most
     cluster::{checkpoints::a_repair_may,snapshots::an_install_may}
-    linked::advice:: quorate_policy::epochs::model:: seeds::
+    linked::advice:: quorate_policy::epochs::model:: seeds::a_search
 )
 
 # The next three functions use one narrow lane. An idle cluster takes CPU time too, so a slow machine that runs

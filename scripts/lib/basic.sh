@@ -48,6 +48,6 @@ each_basic_test() {
     "$2" units "${MODEL_TESTS[@]}"
     "$2" processes it::pins::golden::panics
     "$1" processes "${FEATURE_TESTS[@]}" it::pins::golden:: quorate_storage::
-    "$1" units seeds::a_second_cluster golden:: \
+    "$1" units seeds::a_seed_always golden:: \
         quorate_{agent,api,backup,lua,machine,ports,redis,resolver,service,services,standby,text,tls}::
 }

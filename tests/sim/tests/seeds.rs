@@ -17,7 +17,7 @@ fn a_seed_always_gives_the_same_trace() {
     assert!(first.contains("leader elected"), "the product's logs are missing:\n{first}");
     let differs = first.lines().zip(again.lines()).find(|(first, again)| first != again);
     assert_eq!(differs, None, "seed {seed} gave two different runs");
-    let [plain, other] = [seed, "1"].map(|seed| simulate(&["--seed", seed]));
+    let [plain, other] = [seed, "9"].map(|seed| simulate(&["--seed", seed]));
     assert!(first.ends_with(&plain), "--trace changed the run of seed {seed}");
     assert_ne!(plain.split_once("digest").unwrap().1, other.split_once("digest").unwrap().1);
 }
