@@ -134,10 +134,11 @@ pub enum ApplyError {
     Replies(CodecError),
 }
 
-/// The state after an earlier [`ApplyError`]: an entry may be half applied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the state is unusable: an entry could not be applied")]
-pub struct Unusable;
+/// The state after an entry has failed, and may be half applied. It has the cause of that failure, because a reader
+/// can get this error, and stop the server, before the failed call has returned its own.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the state is unusable, because an entry could not be applied: {0}")]
+pub struct Unusable(String);
 
 /// Applies log entries to the rows of one replica. The caller owns the rows, and must always pass
 /// the same ones.
@@ -200,7 +201,7 @@ pub struct Machine {
     running: Option<Running>,
     guard: Guard,
     in_flight: InFlight,
-    unusable: bool,
+    unusable: Option<Unusable>,
 }
 
 impl Machine {
@@ -251,7 +252,7 @@ impl Machine {
             running: None,
             guard: Guard::default(),
             in_flight: InFlight::default(),
-            unusable: false,
+            unusable: None,
         };
         machine.read_system(rows)?;
         machine.find_former_owners(rows)?;
@@ -337,11 +338,10 @@ impl Machine {
     /// [`Unusable`] after an [`ApplyError`], because an entry may be half applied. If that state
     /// were written to disk, the entry would later be applied to it again.
     pub fn usable(&self) -> Result<(), Unusable> {
-        if self.unusable { Err(Unusable) } else { Ok(()) }
+        self.unusable.clone().map_or(Ok(()), Err)
     }
 
     fn note_failure<R>(&mut self, result: Result<R, ApplyError>) -> Result<R, ApplyError> {
-        self.unusable |= result.is_err();
-        result
+        result.inspect_err(|error| self.unusable = Some(Unusable(error.to_string())))
     }
 }

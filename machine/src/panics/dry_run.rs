@@ -182,6 +182,7 @@ impl Machine {
             scratch: Scratch::default(),
             guard: Guard::default(),
             in_flight: InFlight::default(),
+            unusable: self.unusable.clone(),
             ..*self
         }
     }

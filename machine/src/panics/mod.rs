@@ -32,7 +32,7 @@ use crate::envelope::Part;
 use crate::marks::Running;
 pub use crate::marks::{Callback, Cause, Mark, Marks};
 use crate::script::{self, Request};
-use crate::{ApplyError, Machine, Registry};
+use crate::{ApplyError, Machine, Registry, Unusable};
 
 /// Why a replica must stop at an entry.
 #[derive(Debug, thiserror::Error)]
@@ -115,10 +115,11 @@ impl Machine {
         let before = self.revision;
         let applied = catch_unwind(AssertUnwindSafe(|| self.apply_in_steps(rows, entry, step)));
         let Some(Running { place, callback, session }) = self.running else {
-            self.unusable |= applied.is_err();
-            return Ok(applied.unwrap_or_else(|payload| resume_unwind(payload))?);
+            return Ok(applied.unwrap_or_else(|payload| {
+                self.unusable = Some(Unusable(panic_text(&*payload).to_string()));
+                resume_unwind(payload)
+            })?);
         };
-        self.unusable = true;
         let service = self.registry.at(place);
         let cause = match applied {
             Err(payload) => Cause::of_panic(&*payload),
@@ -137,6 +138,8 @@ impl Machine {
             session,
             delta: delta.map(|delta| Part { service: delta.service, body: delta.body }),
         };
-        Err(Halt::Panic(Box::new(call.describe(&self.registry, cause))))
+        let panic = call.describe(&self.registry, cause);
+        self.unusable = Some(Unusable(panic.to_string()));
+        Err(Halt::Panic(Box::new(panic)))
     }
 }

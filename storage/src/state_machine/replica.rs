@@ -228,7 +228,6 @@ fn halted(halt: Halt) -> io::Error {
     match halt {
         Halt::Error(error) => damaged(error),
         Halt::Panic(panic) => {
-            // Here, because another task may report the unusable state first.
             tracing::error!(
                 service = panic.service,
                 revision = panic.revision,

@@ -374,6 +374,18 @@ fn a_failure_without_a_mark_halts_the_replica_and_is_no_damage() {
 }
 
 #[test]
+fn a_halted_replica_tells_each_reader_why() {
+    for entry in
+        [encode_entry(0, &[add(Bug::Panic)]), encode_entry(0, &[add(Bug::ChangedRow)]), "no entry".into()]
+    {
+        let mut replica = Pair::new().follower;
+        let halt = replica.apply(&entry).unwrap_err();
+        let unusable = replica.machine.usable().unwrap_err().to_string();
+        assert!(unusable.ends_with(&halt.to_string()), "{unusable}");
+    }
+}
+
+#[test]
 fn only_entries_that_can_reach_a_service_with_a_dry_run_have_one() {
     let has_dry_run =
         |pair: &mut Pair, command| EntryReader::new(&pair.propose(&[command])).unwrap().dry_run().is_some();
