@@ -2,9 +2,9 @@
 //! identifies the servers.
 
 use std::sync::Arc;
-#[cfg(feature = "tls")]
 use std::{fmt, io};
 
+#[cfg(feature = "tls")]
 use parking_lot::Mutex;
 use reqwest::{ClientBuilder, Url};
 

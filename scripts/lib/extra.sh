@@ -64,6 +64,7 @@ END
 
 queue_builds() {
     check cargo '' clippy --workspace --all-targets
+    check cargo '' clippy --package quorate-client --no-default-features
     check cargo protoc clippy --manifest-path benches/peer-load/Cargo.toml --target-dir "${CARGO_TARGET_DIR:-target}/peer-load"
     LIMIT=900 check cargo '' check_doc_comments
     LIMIT=900 check cargo git-history scripts/promises.sh rust

@@ -22,7 +22,6 @@ check_each_crate_alone() {
 
 # Each of these analyses most libraries again. `extra` runs rustdoc only on the libraries.
 queue_other_builds() {
-    check cargo '' clippy --package quorate-client --no-default-features
     check cargo python3 check_each_crate_alone
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
 }
