@@ -134,8 +134,9 @@ pub enum ApplyError {
     Replies(CodecError),
 }
 
-/// The state after an entry has failed, and may be half applied. It has the cause of that failure, because a reader
-/// can get this error, and stop the server, before the failed call has returned its own.
+/// An entry has failed, and may be half applied.
+///
+/// A reader can get this error and stop the server before the failed call returns. So it repeats the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the state is unusable, because an entry could not be applied: {0}")]
 pub struct Unusable(String);
