@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::failure::os_error_in;
+
 /// A part of the refusal of a server whose name or address is in use. It belongs to the peer protocol:
 /// released servers send no code for this case, and could not decode a new one.
 pub(crate) const NAME_TAKEN: &str = "is already a live member";
@@ -79,6 +81,16 @@ impl NodeError {
     /// An error of an attempt whose outcome is unknown.
     pub fn unknown(code: Code, detail: impl Into<String>) -> Self {
         Self { attempt: Attempt::Unknown, ..Self::not_applied(code, detail) }
+    }
+
+    /// The error of an attempt that this server's failure has ended.
+    ///
+    /// Of the `cause`, it repeats only an error of the operating system. The rest is for the log: the message of a
+    /// panic, or the key of a damaged row, can quote data that the caller must not read.
+    pub fn failed(attempt: Attempt, cause: impl ToString) -> Self {
+        let os_error = os_error_in(&cause.to_string()).map(|error| format!(": {error}")).unwrap_or_default();
+        let detail = format!("this server has failed{os_error}. Its log has the cause; use another server");
+        Self { attempt, ..Self::not_applied(Code::Failed, detail) }
     }
 
     /// Marks the outcome as unknown, because an earlier part of the same request has been applied.

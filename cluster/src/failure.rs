@@ -1,6 +1,6 @@
 //! Why a node had to stop, in kinds that a supervisor treats differently.
 
-use std::fmt;
+use std::{fmt, io};
 
 /// The kind of a [`Failure`]: it decides what a supervisor should do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,13 @@ pub struct Failure {
 /// search for them, because openraft passes errors on as text.
 const DISK_FULL: [&str; 2] = ["(os error 28)", "(os error 122)"];
 
+/// Finds the first error of the operating system in the text of a cause.
+pub(crate) fn os_error_in(cause: &str) -> Option<io::Error> {
+    let (_, rest) = cause.split_once("(os error ")?;
+    let (code, _) = rest.split_once(')')?;
+    code.parse().ok().map(io::Error::from_raw_os_error)
+}
+
 impl Failure {
     /// A failure of a known kind.
     pub fn new(kind: FailureKind, cause: impl Into<String>) -> Self {
@@ -55,8 +62,6 @@ impl fmt::Display for Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::*;
 
     #[test]

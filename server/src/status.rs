@@ -1,7 +1,7 @@
 //! Describes this server and the other members as types of the API.
 
 use quorate_api::status::{Checkpoint, OwnStatus, Predecessor, Role, ServerState, ServerStatus, Sought};
-use quorate_cluster::error::{Code, NodeError};
+use quorate_cluster::error::{Attempt, NodeError};
 use quorate_cluster::message::NodeStatus;
 use quorate_cluster::node::{self, Node};
 use quorate_policy::hashes::{DIFFER, first_difference};
@@ -27,7 +27,7 @@ pub(crate) fn own_status(
     }
     let predecessor =
         node.state().read(|reader| reader.predecessor().map_err(std::io::Error::other)).flatten();
-    let predecessor = predecessor.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))?;
+    let predecessor = predecessor.map_err(|error| NodeError::failed(Attempt::NotApplied, error))?;
     Ok(OwnStatus {
         server,
         reason: node.check_ready().err().map(|e| e.detail),

@@ -20,7 +20,7 @@ use quorate_api::problem::code;
 use quorate_api::settings::SettingsChange;
 use quorate_api::status::{CONFIRM, ServerState, ServerStatus};
 use quorate_api::view::{Health, Replica, Standing};
-use quorate_cluster::error::{Code, NodeError};
+use quorate_cluster::error::{Attempt, Code, NodeError};
 use quorate_cluster::message::{MemberOp, MembersReply, MembersRequest, OptionalPorts};
 use quorate_cluster::node::{self, MemoryUse, ReadLevel};
 use quorate_machine::backups::{NEVER, Schedule};
@@ -189,8 +189,7 @@ fn absent_servers(app: &App, status: &node::ClusterStatus) -> Result<Vec<AbsentS
         .node
         .state()
         .read(|reader| Ok((reader.absences().map_err(std::io::Error::other)?, reader.uptime())));
-    let (absences, uptime) =
-        read.flatten().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
+    let (absences, uptime) = read.flatten().map_err(|e| NodeError::failed(Attempt::NotApplied, e))?;
     let mut servers = Vec::new();
     for (name, absence) in absences {
         let replicas = || status.members.iter().filter(|member| member.info.name == name);

@@ -49,7 +49,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_cluster::error::Code;
+use quorate_cluster::error::{Attempt, Code, NodeError};
 use quorate_cluster::node::{MemoryUse, Node};
 use quorate_machine::{ErasedService, Reader, Registry};
 use quorate_service::tables::Damage;
@@ -104,7 +104,7 @@ pub(crate) fn service_names(registry: &Registry) -> Vec<&str> {
 pub(crate) fn failed(node: &Node, error: impl ToString) -> RequestError {
     let text = error.to_string();
     node.fail(&text);
-    RequestError::new(ErrorKind::Node(Code::ShuttingDown), text)
+    NodeError { code: Code::ShuttingDown, ..NodeError::failed(Attempt::NotApplied, text) }.into()
 }
 
 /// Passes client requests to the node.

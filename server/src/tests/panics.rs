@@ -32,12 +32,14 @@ impl Request {
 
 impl Service for Fragile {
     const NAME: &'static str = "fragile";
+    const DRY_RUN: bool = false;
     type Command = Request;
     type Reply = ();
     type Query = Request;
     type Answer = ();
 
-    fn apply(&self, _: &mut Tables<'_>, _: &mut Context<'_>, _: Request) -> Result<(), Refusal> {
+    fn apply(&self, _: &mut Tables<'_>, _: &mut Context<'_>, command: Request) -> Result<(), Refusal> {
+        command.reach("apply");
         Ok(())
     }
 
@@ -96,6 +98,23 @@ fn assert_panicked((status, problem): Answer) {
     );
     let detail = problem["detail"].as_str().unwrap();
     assert!(detail.contains("fragile") && !detail.contains("a secret"), "{detail}");
+}
+
+#[tokio::test]
+async fn only_the_operator_gets_the_message_of_a_panic_that_stops_the_server() {
+    let secured = start().await;
+    let touch = async || secured.ask("ada", "POST", "/v1/fragile/touch", json!({ "part": "apply" })).await;
+    let mut answers = vec![touch().await];
+    let failure = secured.server.failed().await;
+    assert!(failure.cause.contains("a secret"), "{failure}");
+    answers.push(touch().await);
+    for path in ["/v1/fragile/touch?part=none", "/v1/watch?service=fragile", "/v1/status", "/v1/cluster"] {
+        answers.push(secured.get("ada", path).await);
+    }
+    for (status, problem) in answers {
+        assert_eq!((status, &problem["code"]), (503, &json!("shutting_down")), "{problem}");
+        assert!(!problem.to_string().contains("a secret"), "{problem}");
+    }
 }
 
 #[tokio::test]

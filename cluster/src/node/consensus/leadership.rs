@@ -96,8 +96,7 @@ impl Leadership {
         let _quiet = timeout(QUIET_TIMEOUT, self.admission.close()).await;
         let term = core.metrics.borrow_watched().current_term;
         if let Err(e) = core.raft.trigger().transfer_leader(target).await {
-            self.lifecycle.fail(&e);
-            return Err(NodeError::not_applied(Code::Failed, e.to_string()));
+            return Err(self.lifecycle.broken(&e));
         }
         sometimes::TRANSFER.reach();
         // This runs in the background, because it must finish even if the caller stops waiting.

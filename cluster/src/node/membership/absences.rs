@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::changes::CHANGE_TIMEOUT;
-use crate::error::{Code, NodeError};
+use crate::error::{Attempt, NodeError};
 use crate::node::requests::leader_clock::LeaderClock;
 use crate::node::requests::proposer::Proposer;
 use crate::node::shared::core::{Core, POLL};
@@ -155,7 +155,7 @@ impl Absences {
             Ok(now.uptime.map(|uptime| Records { absent, settings, logged_uptime, uptime, time: now.time }))
         };
         let records = self.state.read(read).and_then(|records| records.map_err(std::io::Error::other));
-        records.map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
+        records.map_err(|error| NodeError::failed(Attempt::NotApplied, error))
     }
 
     async fn log(&self, command: &SystemCommand) -> Result<()> {

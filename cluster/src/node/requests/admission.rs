@@ -13,7 +13,7 @@ use quorate_storage::state_machine::State;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::disk_space::DiskSpace;
-use crate::error::{Code, NodeError};
+use crate::error::{Attempt, Code, NodeError};
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
 
@@ -67,8 +67,7 @@ impl Admission {
 
     /// Checks that the disk keeps up with the writes.
     pub(crate) fn check_load(&self) -> Result<()> {
-        let dirty =
-            self.state.dirty_bytes().map_err(|e| NodeError::not_applied(Code::Failed, e.to_string()))?;
+        let dirty = self.state.dirty_bytes().map_err(|e| NodeError::failed(Attempt::NotApplied, e))?;
         let limit = self.state.dirty_limits().overloaded;
         // The others can commit without this log, whose entries then wait in memory.
         let synced = self.state.log().synced().end;

@@ -9,7 +9,7 @@ use quorate_machine::Settings;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 use quorate_storage::state_machine::State;
 
-use crate::error::{Code, NodeError};
+use crate::error::{Attempt, Code, NodeError};
 use crate::node::shared::core::Core;
 use crate::node::shared::lifecycle::Lifecycle;
 
@@ -118,10 +118,8 @@ pub(crate) fn settings(state: &State) -> Result<Settings> {
 
 fn inspect_settings(state: &State, inspect: impl FnOnce(&Settings)) -> Result<Settings> {
     let settings = state.read(|machine| machine.settings().inspect(inspect));
-    settings
-        .map_err(|e| e.to_string())
-        .and_then(|settings| settings.map_err(|e| e.to_string()))
-        .map_err(|e| NodeError::not_applied(Code::Failed, e))
+    let settings = settings.and_then(|settings| settings.map_err(std::io::Error::other));
+    settings.map_err(|error| NodeError::failed(Attempt::NotApplied, error))
 }
 
 /// Follows the mode. Requests that are in progress during a change finish in the old mode. That

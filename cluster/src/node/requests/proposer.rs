@@ -401,13 +401,7 @@ impl Proposer {
                 stages::end(Stage::Apply);
                 Ok(written.data.0)
             }
-            Err(RaftError::Fatal(e)) => {
-                self.lifecycle.fail(&e);
-                Err(NodeError::unknown(
-                    Code::Failed,
-                    format!("this server failed before the command was finished: {e}"),
-                ))
-            }
+            Err(RaftError::Fatal(e)) => Err(self.lifecycle.fatal(e)),
             // openraft checks these conditions before it appends, so nothing was applied.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
                 reason: ForwardReason::LeaseExpired | ForwardReason::LeadershipTransfer,

@@ -410,10 +410,7 @@ impl Reader {
                 }
                 Ok(Some(index))
             }
-            Err(RaftError::Fatal(e)) => {
-                self.lifecycle.fail(&e);
-                Err(NodeError::not_applied(Code::Failed, e.to_string()))
-            }
+            Err(RaftError::Fatal(e)) => Err(self.lifecycle.broken(&e)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
                 Err(self.core.not_primary())
             }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::core::{Core, POLL, RETRY_PAUSE};
-use crate::error::{Code, NodeError};
+use crate::error::{Attempt, Code, NodeError};
 use crate::failure::{Failure, FailureKind};
 
 type Result<T> = std::result::Result<T, NodeError>;
@@ -129,16 +129,16 @@ impl Lifecycle {
         }
     }
 
-    /// Records that the Raft core has ended, and returns the error for the current request.
+    /// Records that the node has failed, and returns the error for the current request.
     pub(crate) fn fatal(&self, error: impl std::fmt::Display) -> NodeError {
         self.fail(&error);
-        NodeError::unknown(Code::Failed, error.to_string())
+        NodeError::failed(Attempt::Unknown, error)
     }
 
-    /// Records that the state cannot be read, and returns the error for the current request.
-    pub(crate) fn broken(&self, error: &std::io::Error) -> NodeError {
+    /// Like [`Self::fatal`], for a request that has changed nothing.
+    pub(crate) fn broken(&self, error: &impl std::fmt::Display) -> NodeError {
         self.fail(error);
-        NodeError::not_applied(Code::Failed, error.to_string())
+        NodeError::failed(Attempt::NotApplied, error)
     }
 
     /// Waits until the node has failed, and returns the cause.
@@ -222,7 +222,7 @@ impl Lifecycle {
     /// return a state that is older than one that it has returned before.
     pub(crate) fn check_readable(&self) -> Result<()> {
         if let Some(failure) = &*self.failed.borrow() {
-            return Err(NodeError::not_applied(Code::Failed, failure.cause.clone()));
+            return Err(NodeError::failed(Attempt::NotApplied, failure));
         }
         self.check_fence()?;
         if let Some(removed) = self.core.removed_error() {

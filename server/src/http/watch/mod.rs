@@ -50,7 +50,7 @@ use super::options::StringInts;
 use super::responses::Backlog;
 use super::{Answer, App, Shared};
 use crate::access::User;
-use crate::pipeline::find_service;
+use crate::pipeline::{failed, find_service};
 
 /// Maximum number of topics in one watch.
 const MAX_TOPICS: usize = 16;
@@ -549,10 +549,6 @@ fn read_state<R>(
     node: &Node,
     read: impl FnOnce(&Reader<'_>) -> Result<R, Damage>,
 ) -> Result<R, ErrorResponse> {
-    let result =
-        node.state().read(read).map_err(|e| ErrorResponse::new(503, code::SHUTTING_DOWN, e.to_string()))?;
-    result.map_err(|damage| {
-        node.fail(&damage);
-        ErrorResponse::new(503, code::SHUTTING_DOWN, damage.to_string())
-    })
+    let result = node.state().read(read).map_err(|error| failed(node, error))?;
+    result.map_err(|damage| failed(node, damage).into())
 }
