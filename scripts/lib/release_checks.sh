@@ -56,9 +56,10 @@ queue_soaks() {
     # As a test, criterion runs each benchmark once.
     check cargo '' with_server cargo test "${SHARED_BUILD[@]}" --locked --bench commit_latency
     for name in keys counters; do check others 'redis-server redis-benchmark' short_form soak/large-tables "$name" 2000; done
-    check others weed short_form soak/history moments 3
+    # Each of these keeps two cores busy. Side by side, their servers only hold elections.
+    check heavy weed short_form soak/history moments 3
     check heavy weed short_form soak/history epochs
-    check others git short_form soak/history day
+    check heavy git short_form soak/history day
     check others '' short_form soak/history costs 1
     check others '' short_form soak/history transfer 2000
     check heavy git short_form soak/recovery
