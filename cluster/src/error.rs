@@ -83,7 +83,7 @@ impl NodeError {
         Self { attempt: Attempt::Unknown, ..Self::not_applied(code, detail) }
     }
 
-    /// The error of an attempt that this server's failure has ended.
+    /// The error for a request that this server cannot finish, because it has failed.
     ///
     /// Of the `cause`, it repeats only an error of the operating system. The rest is for the log: the message of a
     /// panic, or the key of a damaged row, can quote data that the caller must not read.

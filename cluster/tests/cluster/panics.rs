@@ -11,7 +11,7 @@ use quorate_service::codec;
 use tokio::time::timeout;
 
 use crate::support::client::Client;
-use crate::support::tally::{Tally, TallyCommand};
+use crate::support::tally::{self, Tally, TallyCommand};
 use crate::support::{Cluster, Options, PATIENCE, within};
 
 #[tokio::test(start_paused = true)]
@@ -33,6 +33,10 @@ async fn a_panic_in_a_service_refuses_only_its_command() {
 async fn before_version_7_a_panic_in_a_service_stops_the_server_with_the_cause() {
     let cluster = Cluster::single(Options::default()).await;
     let node = cluster.primary_node().await;
+    // To show the name of this command's author, a page of the log reads the state.
+    let mut authored = tally::add("hits");
+    authored.author.principal = 1;
+    node.propose(authored, within(5_000)).await.expect("an outcome");
     let command = Command::sessionless(Tally::NAME, codec::encode(&TallyCommand::Panic));
     let error = node.propose(command, within(5_000)).await.expect_err("the command has no outcome");
     assert_eq!(error.attempt, Attempt::Unknown, "{error:?}");
@@ -42,6 +46,8 @@ async fn before_version_7_a_panic_in_a_service_stops_the_server_with_the_cause()
             && cause.cause.contains("a bug in the tally"),
         "{cause}"
     );
+    let error = node.log_page(1, 100, |_| true).await.expect_err("the state is unusable");
+    assert!(!error.detail.contains("a bug in the tally"), "{error}");
 }
 
 /// The writer of a subscriber that panics when it logs the failure.

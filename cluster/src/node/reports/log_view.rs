@@ -14,7 +14,7 @@ use quorate_storage::state_machine::State;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use crate::error::{Code, NodeError};
+use crate::error::{Attempt, Code, NodeError};
 
 /// Approximate maximum size of the commands on a page, in bytes. As JSON they take several times as
 /// much memory.
@@ -88,7 +88,11 @@ impl LogView {
             let _turn = turn;
             page(&state, from, limit, shows)
         });
-        page.await.flatten().map_err(|error| NodeError::not_applied(Code::Failed, error.to_string()))
+        // The error of an unusable state can quote the data of other tokens.
+        page.await.flatten().map_err(|error| match self.state.read(|_| ()) {
+            Ok(()) => NodeError::not_applied(Code::Failed, error.to_string()),
+            Err(unusable) => NodeError::failed(Attempt::NotApplied, unusable),
+        })
     }
 }
 
