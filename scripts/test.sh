@@ -106,8 +106,9 @@ case $* in
         ;;
     release)
         prepare_extra
-        check cargo git-history short_form scenarios/upgrade "$RELEASE"
         queue_other_builds
+        run_checks
+        check cargo git-history short_form scenarios/upgrade "$RELEASE"
         queue_packages
         queue_long_runs
         queue_soaks

@@ -8,9 +8,10 @@ queue_packages() {
     check units 'cargo-deny advisory-db' cargo deny --log-level warn --offline check advisories
     scenario heavy 'root ip curl docker-compose-2' compose "${CARGO_TARGET_DIR:-target}/debug/quorate"
     scenario heavy 'root ip podman runc helm kubectl kube-apiserver etcd openssl' kubernetes
-    scenario others 'npm-packages objdump' server-packages
     scenario heavy 'root overlayfs cargo-deb dpkg-shlibdeps' deb "${CARGO_TARGET_DIR:-target}/debug/quorate"
-    scenario others 'git python3 npm' packages
+    # These install several packages and run their examples, so they get the time limit of a build.
+    check others 'npm-packages objdump' short_form scenarios/server-packages
+    check others 'git python3 npm' short_form scenarios/packages
 }
 
 # In the workspace, a crate also gets the features that other crates turn on. A published one must do without.
@@ -20,8 +21,15 @@ check_each_crate_alone() {
     for crate in $crates; do clippy --package "$crate"; done
 }
 
-# Each of these analyses most libraries again. `extra` runs rustdoc only on the libraries.
+build_last_release() (
+    source scripts/lib/process.sh
+    release_program "$RELEASE"
+)
+
+# These have the lowest priority, so beside the other checks they would use up their time limits.
 queue_other_builds() {
+    check cargo git-history build_last_release
+    # Each of these analyses most libraries again. `extra` runs rustdoc only on the libraries.
     check cargo python3 check_each_crate_alone
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
 }
