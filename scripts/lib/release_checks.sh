@@ -22,6 +22,7 @@ check_each_crate_alone() {
 }
 
 build_last_release() (
+    # shellcheck source=/dev/null # it sets SHARED_BUILD again, to the same value
     source scripts/lib/process.sh
     release_program "$RELEASE"
 )
