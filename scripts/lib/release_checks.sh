@@ -30,7 +30,7 @@ build_last_release() (
 # These have the lowest priority, so beside the other checks they would use up their time limits.
 queue_other_builds() {
     check cargo git-history build_last_release
-    # Each of these analyses most libraries again. `extra` runs rustdoc only on the libraries.
+    # The next two analyse most libraries again. `extra` runs rustdoc only on the libraries.
     check cargo python3 check_each_crate_alone
     check cargo '' env RUSTDOCFLAGS=-Dwarnings nice -n 19 cargo doc --workspace --no-deps --locked
 }
