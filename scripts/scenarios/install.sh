@@ -8,7 +8,7 @@
 #   crates  from the files that `cargo package` writes. Also checks that a new Cargo.lock, as a
 #           program that depends on Quorate has, gets the same version of all openraft crates.
 #
-# The defaults are `both` and `release`, which takes half an hour on two cores; `quick` is much
+# The defaults are `both` and `release`, which takes half an hour on two cores; `dev` is much
 # faster. Builds in target/ (or CARGO_TARGET_DIR). `crates` needs python3. Exit codes: 0 passed,
 # 1 failed, 2 usage.
 set -euo pipefail
