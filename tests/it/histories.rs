@@ -20,13 +20,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 const WORKERS: u32 = 6;
 const KEYS: usize = 3;
 /// Number of operations between two faults.
 const SWING: u64 = 80;
-/// Time limit of one attempt. Then the client tries the next server.
+/// Time limit of an attempt after a reply. Then the client tries the next server.
 const ATTEMPT: Duration = Duration::from_millis(300);
 /// Number of writes that are abandoned after one attempt without a reply, so that the history
 /// contains unknown outcomes. Each one doubles the checker's work.
@@ -46,6 +47,8 @@ struct Worker {
     sequence: u64,
     /// The levels for reads: `linearizable` or `lease`.
     levels: &'static [&'static str],
+    /// Time limit of the next attempt.
+    limit: Duration,
     /// Number of writes that the workers may still abandon.
     impatience: Arc<AtomicI64>,
     start: Instant,
@@ -95,7 +98,7 @@ impl Worker {
         let begun = Instant::now();
         let mut server = self.random.random_range(0..self.urls.len());
         loop {
-            let sent = timeout(ATTEMPT, self.http.numbered(&self.urls[server], &request)).await;
+            let sent = attempt(&mut self.limit, self.http.numbered(&self.urls[server], &request)).await;
             let unknown = match sent {
                 Ok(Ok(reply)) if reply.status == 200 => return Some(reply.json()),
                 Ok(Ok(reply)) => {
@@ -120,7 +123,7 @@ impl Worker {
         let server = &self.urls[self.random.random_range(0..self.urls.len())];
         let level = self.levels[self.random.random_range(0..self.levels.len())];
         let url = format!("{server}/v1/counter/get?name={}&read={level}", name(key));
-        match timeout(ATTEMPT, self.http.get(&url)).await {
+        match attempt(&mut self.limit, self.http.get(&url)).await {
             Ok(Ok(reply)) if reply.status == 200 => Some(number(&reply.json(), "value")),
             Ok(Ok(reply)) => {
                 assert!(reply.is_passing(), "{url} got {reply:?}");
@@ -129,6 +132,14 @@ impl Worker {
             Ok(Err(_)) | Err(_) => None,
         }
     }
+}
+
+/// Waits for `reply` for at most `limit`, which doubles with each timeout in a row. With a fixed limit, the
+/// clients would get nothing done on a busy machine where every reply takes longer.
+async fn attempt<T>(limit: &mut Duration, reply: impl Future<Output = T>) -> Result<T, Elapsed> {
+    let outcome = timeout(*limit, reply).await;
+    *limit = if outcome.is_ok() { ATTEMPT } else { (*limit * 2).min(GIVE_UP / 2) };
+    outcome
 }
 
 fn name(key: usize) -> String {
@@ -162,6 +173,7 @@ impl Recording {
                 session,
                 sequence: 0,
                 levels,
+                limit: ATTEMPT,
                 impatience: Arc::clone(&impatience),
                 start,
             };
