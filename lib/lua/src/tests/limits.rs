@@ -227,19 +227,24 @@ fn the_most_values_that_fit_on_the_stack_cause_no_panic() {
     }
 }
 
+/// The unit of time is a chain of `or` with 16 KiB, so the speed of the machine does not matter. Such a chain
+/// takes quadratic time: 16 units with 64 KiB, and 64 units with twice that.
 #[test]
-fn the_slowest_sources_compile_quickly() {
-    let filled = |start: &str, part: &str, end: &str| {
-        format!("{start}{}{end}", part.repeat((MAX_SOURCE_BYTES - start.len() - end.len()) / part.len()))
+fn the_size_limit_bounds_the_time_to_compile_the_slowest_sources() {
+    let time = |bytes: usize, [start, part, end]: [&str; 3]| {
+        let source = format!("{start}{}{end}", part.repeat((bytes - start.len() - end.len()) / part.len()));
+        cpu_time(|| drop(Sandbox::new(Limits::default()).compile(&script(&source))))
     };
-    for source in [
-        filled("local a return a", " or a", ""),
-        filled("local a return a", " and a", ""),
-        filled("local a if a then ", "elseif a then ", "end"),
-        filled("while 1 do ", "do break end ", "end"),
-        filled("return [", "=", "["),
+    let chain = ["local a return a", " or a", ""];
+    let unit = (0..4).map(|_| time(16 << 10, chain)).sum::<Duration>() / 4;
+    for shape in [
+        chain,
+        ["local a return a", " and a", ""],
+        ["local a if a then ", "elseif a then ", "end"],
+        ["while 1 do ", "do break end ", "end"],
+        ["return [", "=", "["],
     ] {
-        let time = cpu_time(|| drop(Sandbox::new(Limits::default()).compile(&script(&source))));
-        assert!(time < Duration::from_secs(2), "{} took {time:?}", &source[..40]);
+        let units = time(MAX_SOURCE_BYTES, shape).div_duration_f64(unit);
+        assert!(units < 32.0, "{shape:?} took {units:.1} units of {unit:?}");
     }
 }
