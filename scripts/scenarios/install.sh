@@ -8,9 +8,8 @@
 #   crates  from the files that `cargo package` writes. Also checks that a new Cargo.lock, as a
 #           program that depends on Quorate has, gets the same version of all openraft crates.
 #
-# The defaults are `both` and `release`, which takes half an hour on two cores; `dev` is much
-# faster. Builds in target/ (or CARGO_TARGET_DIR). `crates` needs python3. Exit codes: 0 passed,
-# 1 failed, 2 usage.
+# The defaults are `both` and `release`. Each way builds from nothing; `dev` is much faster. `crates`
+# needs python3. Exit codes: 0 passed, 1 failed, 2 usage.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=scripts/lib/packages.sh
@@ -22,8 +21,8 @@ die() { echo "install.sh: $*" >&2 && exit 1; }
 way=${1:-both} profile=${2:-release}
 [[ $# -le 2 && $way =~ ^(git|crates|both)$ ]] ||
     { echo "usage: scripts/scenarios/install.sh [git|crates|both [PROFILE]]" >&2 && exit 2; }
-CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
-export CARGO_TARGET_DIR
+# In a shared directory, cargo would reuse what it has built from another copy of the source.
+unset CARGO_TARGET_DIR
 commit=$(git -C "$root" rev-parse HEAD)
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
