@@ -30,7 +30,7 @@ source scripts/lib/release_checks.sh
 cores=$(nproc)
 WIDTH=([processes]=$((cores * 2)) [units]=$cores [others]=$cores [shared]=$((cores + 1)))
 # The examples are programs that some tests start.
-readonly ALL_TESTS=(build --tests --example={buggy,fragile,guard,next_version,turnstile})
+readonly ALL_TESTS=(build --tests --example={buggy,cloakroom,fragile,guard,next_version,turnstile})
 
 # The slowest tests. Most search through many histories, or run a dozen processes with the timeouts of production.
 readonly LONG_TESTS=(

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::{begin_archive, sh, until_archived, write};
+use super::{begin_archive, sh, unpack, until_archived, write};
 
 /// Makes the destination a file, or the directory again.
 async fn link_destination(cluster: &Cluster, to: &str) {
@@ -281,9 +281,9 @@ async fn the_log_is_complete_although_backups_precede_and_follow_the_archive() {
 }
 
 /// A recording has a backup and its archive, whose checkpoints have the hashes of the release.
-async fn replays_to_the_same_hashes(recording: &str, program: Option<PathBuf>) -> Cluster {
+pub(super) async fn replays_to_the_same_hashes(recording: &str, program: Option<PathBuf>) -> Cluster {
     let cluster = Cluster::new(Setup { secured: true, program, ..Setup::bare(1) }).await;
-    sh(&cluster, &format!("tar -xzf '{}/pins/{recording}'", env!("CARGO_MANIFEST_DIR"))).await.expect(0);
+    unpack(&cluster, recording).await;
     sh(&cluster, "quorate backup verify backups").await.expect(0).says("verified the archive");
     // Releases before 0.7.0 did not record the time of a TTL.
     let compare = r#"grep -q as_of_ms keys.jsonl || edit='s/,"as_of_ms":[0-9]*//'

@@ -9,6 +9,7 @@ pub(crate) mod pairs;
 mod recordings;
 mod replays;
 mod requested;
+mod services;
 mod transfer;
 
 use quorate_harness::cli::{self, Run};
@@ -22,6 +23,12 @@ pub(crate) async fn sh(cluster: &Cluster, script: &str) -> Run {
     let program = cluster.setup.program.clone().unwrap_or_else(quorate_harness::program);
     command.current_dir(cluster.dir()).arg("-c").arg(script).arg(program);
     cli::run(command).await
+}
+
+/// Extracts a recording of `tests/it/pins/` into the cluster's directory.
+async fn unpack(cluster: &Cluster, file: &str) {
+    let pins = concat!(env!("CARGO_MANIFEST_DIR"), "/pins");
+    sh(cluster, &format!("tar --no-same-owner -xzf '{pins}/{file}'")).await.expect(0);
 }
 
 /// Begins an archive in `backups`, which is a link to a directory, and waits for the first backup.
@@ -55,6 +62,6 @@ pub(crate) async fn at_version_6() -> Cluster {
 /// Restores the backup of an earlier release. That gives a secured cluster, which keeps its cluster version.
 async fn restore_recording(file: &str) -> Cluster {
     let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
-    sh(&recorded, &format!("tar -xzf '{}/pins/{file}'", env!("CARGO_MANIFEST_DIR"))).await.expect(0);
+    unpack(&recorded, file).await;
     archive::restore(&recorded, &[]).await.0
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# What record.sh and record-archive.sh share. It starts a secured server in a temporary directory, and has
-# functions that write each kind of data.
+# What record.sh, record-archive.sh and record-service.sh share. It starts a secured server in a temporary
+# directory, and has functions that write each kind of data.
 
 # shellcheck source=scripts/lib/process.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../../../scripts/lib/process.sh"
