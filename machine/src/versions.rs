@@ -11,6 +11,7 @@
 //! | 5 | 0.5.0 | The record of a logged time that is ahead, the bounds in log entries, workers with several jobs, schedules, idempotency keys, and the settings `backup-conflict`, `backup-keep`, `call-former-peers`, `cluster-name`, `idempotency-ttl`, `limit-by-memory` and `replaces`. |
 //! | 6 | 0.6.0 | The terms of the primaries that write backups, updates of tokens, the mark of a repeated idempotency key, details of jobs, rate limits of queues, and resizes that pass over silent workers. |
 //! | 7 | 0.7.0 | Shares and smaller rows for idempotency keys, final removals of servers, permissions for renewals, cancellations that free a unique key, changes of jobs and schedules that check what the caller saw, the revisions of keys, one kind for each name, TTLs that count outages, the service `kv`, jobs that are delayed as soon as their key lacks a token, the marks of dry runs, refusals that discard the changes of users' services, a refusal for wasted memory, and sessions that end in the delta that ends their token. |
+//! | 8 | 0.8.0 | Nothing so far. |
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::delta::{BATCH_SERVICE, RESERVED_PREFIX};
 
 /// The highest cluster version that this build supports.
-pub const CLUSTER_VERSION: u32 = VERSION_7;
+pub const CLUSTER_VERSION: u32 = VERSION_8;
 /// The oldest cluster version at which servers serve clients. They open and replay the data of all versions.
 pub const OLDEST_SERVED: u32 = VERSION_6;
 /// The cluster version of release 0.2.0. Lower ones keep the texts of refusals in the state.
@@ -37,9 +38,11 @@ pub const VERSION_4: u32 = 4;
 pub const VERSION_5: u32 = 5;
 /// The cluster version of release 0.6.0.
 pub const VERSION_6: u32 = 6;
-/// The cluster version after release 0.6.0. Until it is finalized, servers of 0.6.0 may be members,
-/// or may return. So rows, events, messages and files must stay as they know them.
+/// The cluster version of release 0.7.0.
 pub const VERSION_7: u32 = 7;
+/// The cluster version after release 0.7.0. Until it is finalized, servers of 0.7.0 may be members,
+/// or may return. So rows, events, messages and files must stay as they know them.
+pub const VERSION_8: u32 = 8;
 
 const FINALIZED: Table<(), Versions> = Table::new("versions");
 

@@ -2,7 +2,7 @@
 # The last release, against which scripts check this tree. The function needs process.sh.
 
 # shellcheck disable=SC2034 # for the scripts that source this file
-readonly RELEASE=d3c3aa11674a827ae97ec8c2cef43f255d0e9fbf # 0.6.0
+readonly RELEASE=c0ef9bbac169ebf6eaaa84434f112af3721e1d71 # 0.7.0
 
 # release_program COMMIT [debug | release]: prints the path of its program, which it builds once.
 release_program() (

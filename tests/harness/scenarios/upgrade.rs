@@ -31,7 +31,9 @@ pub(crate) async fn run(old: PathBuf) {
     rollout.switch("S1", &new).await;
     rollout.crash("S1").await;
     rollout.crash("S2").await;
-    rollout.holds_back_novelty().await;
+    if to_test_build {
+        rollout.holds_back_novelty().await;
+    }
 
     step!("Send snapshots both ways");
     rollout.replace("S3", &old, "S1").await;
@@ -123,25 +125,19 @@ impl Rollout {
         until_prints(&self.cluster, "cluster upgrade finalize", 1, &["cannot be finalized yet"]).await;
     }
 
-    /// Sends S1 a command that needs the new cluster version. For version 7, that is the final removal of the
-    /// running witness.
+    /// Sends S1 a command of the service that only the test build has.
     async fn novelty(&self) -> Result<(), String> {
-        let url = self.cluster.url("S1");
-        if self.to_test_build {
-            let reply = self.cluster.http.post(&format!("{url}/v1/novelty/touch"), &json!({})).await?;
-            return ensure(reply.status == 200, reply);
-        }
-        self.cluster.cli(&format!("cluster remove S4 --servers {url}")).await.ok().map(drop)
+        let url = format!("{}/v1/novelty/touch", self.cluster.url("S1"));
+        let reply = self.cluster.http.post(&url, &json!({})).await?;
+        ensure(reply.status == 200, reply)
     }
 
     async fn holds_back_novelty(&self) {
         self.cannot_finalize().await;
         let probe = async || {
             self.cluster.cli("cluster transfer S1").await.ok()?;
-            if self.to_test_build {
-                let run = self.cluster.cli("client cas 7 8 --counter other --session remembers").await;
-                ensure(run.text().contains("a reworded text"), run)?;
-            }
+            let run = self.cluster.cli("client cas 7 8 --counter other --session remembers").await;
+            ensure(run.text().contains("a reworded text"), run)?;
             let refusal = self.novelty().await.expect_err("the new command must wait");
             ensure(refusal.contains("upgrade finalize"), refusal)
         };
@@ -165,12 +161,8 @@ impl Rollout {
         self.cluster.soon("cluster upgrade finalize").await;
         let finalized = format!("the cluster version is {version}");
         until_prints(&self.cluster, "cluster upgrade status", 0, &[&finalized]).await;
-        self.cluster.until("the new command works", async || self.novelty().await).await;
-        if !self.to_test_build {
-            assert_eq!(self.cluster.ended("S4").await.code(), Some(8));
-            self.cluster.wipe("S4");
-            self.cluster.restart("S4").await;
-            ok!("the removed witness has exited, and has joined again with an empty directory");
+        if self.to_test_build {
+            self.cluster.until("the new command works", async || self.novelty().await).await;
         }
         self.clients_continue().await;
         let Self { cluster, load, old_client, .. } = self;
