@@ -9,8 +9,6 @@ use serde::{Deserialize, Serialize};
 pub const FENCED: &str = "fenced";
 /// Maximum number of fencing tokens of a command or of an atomic batch.
 pub const MAX_FENCES: usize = 16;
-/// The code of the refusal of a request that needs `cluster upgrade finalize`.
-pub const NOT_FINALIZED: &str = "not_finalized";
 /// The URL query of a command that must have the header `Quorate-Fence`. A server refuses the command
 /// if the header is missing, and so does a server that does not know fences.
 pub const FENCED_QUERY: &str = "fenced";

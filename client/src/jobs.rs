@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_api::problem::code;
 use quorate_services::jobs::{
     self as service, Command, DEFAULT_ATTEMPTS, DEFAULT_BACKOFF_MS, DEFAULT_PRIORITY, DEFAULT_QUEUE,
-    JobEvent, JobRow, MemberRow, Phase, QueueRow, QueueStatus, State, TracedJob, why_not_stored,
+    JobEvent, JobRow, MemberRow, Phase, QueueRow, QueueStatus, State, TracedJob,
 };
 use quorate_services::queues::{self, Paused};
 use serde::{Deserialize, Serialize};
@@ -133,9 +133,7 @@ fn has_ended(state: State) -> bool {
 /// Fails if the job is done, but its result was not stored.
 fn require_result(found: Reply<JobResult>) -> Result<Reply<JobResult>> {
     let reported = serde_json::from_str::<TracedJob>(&found.body).ok().and_then(|job| job.result_error);
-    // A server of release 0.6.0 returns the placeholder itself.
-    let stored = found.result.as_deref().and_then(why_not_stored).map(str::to_owned);
-    let Some(cause) = reported.or(stored) else { return Ok(found) };
+    let Some(cause) = reported else { return Ok(found) };
     let detail = format!(
         "job {} is done, but its result was not stored: {cause}. Let the worker store such a result elsewhere, \
          and return its address",

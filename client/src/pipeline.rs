@@ -105,7 +105,7 @@ impl Pipeline {
         Pending { index: self.commands.len() - 1, reply: PhantomData }
     }
 
-    /// Like [`Client::kv`]. Needs servers of release 0.6.0.
+    /// Like [`Client::kv`].
     pub fn kv(&mut self) -> PipelineKv<'_> {
         PipelineKv { pipeline: self }
     }

@@ -27,7 +27,7 @@ use crate::delta::{BATCH_SERVICE, RESERVED_PREFIX};
 /// The highest cluster version that this build supports.
 pub const CLUSTER_VERSION: u32 = VERSION_8;
 /// The oldest cluster version at which servers serve clients. They open and replay the data of all versions.
-pub const OLDEST_SERVED: u32 = VERSION_6;
+pub const OLDEST_SERVED: u32 = VERSION_7;
 /// The cluster version of release 0.2.0. Lower ones keep the texts of refusals in the state.
 pub const FIRST_RELEASE: u32 = 2;
 /// The cluster version of release 0.3.0.
@@ -97,11 +97,6 @@ impl Versions {
     /// Whether servers serve clients at these versions. Otherwise they wait for `finalize`.
     pub fn are_served(&self) -> bool {
         self.cluster >= OLDEST_SERVED
-    }
-
-    /// Whether every member is sure to know this encoded command of a service.
-    pub fn has_command(&self, service: &str, body: &[u8]) -> bool {
-        self.services.get(service).is_some_and(|version| !version.lacks(body))
     }
 
     /// The finalized version of a service; `None` if the service must not run yet.

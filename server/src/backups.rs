@@ -303,7 +303,7 @@ impl Backups {
 
     /// Whether the scheduled backups and the archive are this server's task.
     fn may_write(&self) -> bool {
-        self.node.is_primary() && self.node.ready() && !self.node.is_witness()
+        self.node.is_primary() && self.node.is_in_sync() && !self.node.is_witness()
     }
 
     /// The event leaves out the error, because that names the location.

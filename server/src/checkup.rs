@@ -103,7 +103,7 @@ fn fullest_key_share(reader: &Reader<'_>, memory: MemoryUse) -> Result<Option<Id
 }
 
 /// Names a principal that has idempotency keys, for people.
-pub(crate) fn owner_of_keys(reader: &Reader<'_>, principal: u64) -> Result<String, Damage> {
+fn owner_of_keys(reader: &Reader<'_>, principal: u64) -> Result<String, Damage> {
     if principal == 0 {
         return Ok("the clients without a token".to_owned());
     }

@@ -14,8 +14,7 @@ const POLL: Duration = Duration::from_millis(200);
 pub(crate) async fn propose(node: Node, name: String, mut stop: watch::Receiver<bool>) {
     while !*stop.borrow() {
         if node.ready()
-            && let Ok((true, Ok(settings))) =
-                node.state().read(|reader| (reader.versions().are_served(), reader.settings()))
+            && let Ok(Ok(settings)) = node.state().read(|reader| reader.settings())
         {
             match settings.cluster_name() {
                 Some(current) if current == name => return,

@@ -150,7 +150,12 @@ impl Secured {
         let founding = Founding { commands: vec![Command::sessionless(SYSTEM_SERVICE, init)], ..info.into() };
         node_disk::create(&dir.path().join("S1"), &identity, Some(founding)).await.unwrap();
         let server = bound.start().await.unwrap();
-        await_ready(&server).await;
+        until("the server leads", async || server.node().is_in_sync()).await;
+        server
+            .node()
+            .read_point(quorate_cluster::node::ReadLevel::Linearizable, crate::pipeline::deadline())
+            .await
+            .unwrap();
         Self { server, http: Self::http_client(), dir }
     }
 

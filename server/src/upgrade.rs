@@ -1,18 +1,16 @@
 //! Compares the members' programs with the cluster's versions, and finalizes an upgrade.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use quorate_api::problem::code;
 use quorate_api::version::{ClusterVersion, ServerVersion};
 use quorate_cluster::node::ReadLevel;
-use quorate_machine::bounds::Room;
-use quorate_machine::versions::{OLDEST_SERVED, VERSION_7, Versions};
+use quorate_machine::versions::Versions;
 use quorate_machine::{BACKUP_CONTINUOUS, LIMIT_BY_MEMORY, SystemCommand};
 use quorate_ports::ErrorResponse;
 
-use crate::checkup::owner_of_keys;
-use crate::pipeline::{Pipeline, deadline};
+use crate::pipeline::{Pipeline, ROLL_BACK, deadline};
 
 /// Asks all members for their programs.
 pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorResponse> {
@@ -22,11 +20,13 @@ pub(crate) async fn status(pipeline: &Pipeline) -> Result<ClusterVersion, ErrorR
         let supported = builds.iter().filter_map(|(_, build)| build.as_ref().ok());
         Vec::from_iter(supported.flat_map(|build| build.supports.beyond(versions)).collect::<BTreeSet<_>>())
     };
+    // Otherwise, upgrading the last servers of an old cluster would end its service.
+    let remedy = if finalized.are_served() { "upgrade it" } else { ROLL_BACK };
     let obstacles = builds.iter().filter_map(|(info, build)| match build {
         Err(cause) => Some(format!("{} does not answer ({cause}): start it or remove it", info.name)),
         Ok(build) => {
             let lacks = beyond(&build.supports).join(", ");
-            (!lacks.is_empty()).then(|| format!("the program of {} lacks {lacks}: upgrade it", info.name))
+            (!lacks.is_empty()).then(|| format!("the program of {} lacks {lacks}: {remedy}", info.name))
         }
     });
     let servers = builds.iter().map(|(info, build)| ServerVersion {
@@ -61,12 +61,6 @@ pub(crate) async fn finalize(
         }
         return Ok(status);
     }
-    // An older cluster serves nobody until this is done, which is worse than a refusal of new keys.
-    if (OLDEST_SERVED..VERSION_7).contains(&status.version) {
-        let memory =
-            if no_memory_limit { None } else { node.surveyed_memory_use().await.map_err(not_yet)?.room() };
-        check_idempotency_keys(pipeline, memory).await?;
-    }
     let versions = node.build().supports;
     let version = versions.cluster;
     let set = |name: &str, value: &str| SystemCommand::Set { name: name.to_owned(), value: value.to_owned() };
@@ -88,27 +82,4 @@ pub(crate) async fn finalize(
 
 fn not_yet(cause: impl Display) -> ErrorResponse {
     ErrorResponse::new(409, code::REFUSED, format!("the upgrade cannot be finalized yet: {cause}"))
-}
-
-/// Checks that the idempotency keys of each token fit the share that it gets.
-async fn check_idempotency_keys(pipeline: &Pipeline, memory: Option<Room>) -> Result<(), ErrorResponse> {
-    let mut bytes = BTreeMap::new();
-    let mut after = None;
-    while let Some(last) =
-        pipeline.read_state(|reader| reader.count_former_keys(after.as_ref(), &mut bytes))?
-    {
-        after = Some(last);
-        tokio::task::yield_now().await;
-    }
-    let Some(share) = pipeline.read_state(|reader| reader.exceeded_key_share(memory, &bytes))? else {
-        return Ok(());
-    };
-    Err(not_yet(format!(
-        "the idempotency keys of {} need {} KiB, and the new version gives them {} KiB, so it could refuse their \
-         writes. Let keys expire sooner with `quorate cluster set idempotency-ttl TIME`, or make more room in the \
-         memory, and in max-state-size if that is set",
-        pipeline.read_state(|reader| owner_of_keys(reader, share.principal))?,
-        share.used >> 10,
-        share.limit >> 10
-    )))
 }

@@ -209,8 +209,6 @@ pub struct Write {
     pub overwrites: bool,
     /// Whether it removes the key of the other kind, which needs the permission for that kind.
     pub removes_rival: bool,
-    /// Whether the cluster has finalized version 7.
-    pub checks_kinds: bool,
 }
 
 impl Record {
@@ -337,7 +335,7 @@ impl Record {
     /// The service and the encoded command that write the key.
     pub fn command(&self, write: Write) -> (&'static str, Vec<u8>) {
         let bytes = self.value.as_bytes().unwrap_or_default();
-        let is_shared = self.is_shared && write.checks_kinds;
+        let is_shared = self.is_shared;
         let (key, rival) = match &self.name {
             Name::Counter(name) => (Key::counter(name), Key::register(name)),
             Name::Register(name) if is_shared || bytes.len() <= MAX_TEXT_BYTES => {

@@ -4,7 +4,7 @@ use quorate_harness::http::Request;
 use quorate_harness::{Cluster, Setup};
 use serde_json::{Value, json};
 
-use crate::history::at_version_6;
+use crate::history::{sh, unpack};
 
 const STANDARD: &str = "Idempotency-Key";
 const OWN: &str = "Quorate-Idempotency-Key";
@@ -127,43 +127,17 @@ async fn a_retry_in_a_session_may_have_another_standard_key() {
 }
 
 #[tokio::test]
-async fn keys_last_through_an_upgrade_whose_finalize_checks_that_they_fit() {
-    let mut cluster = at_version_6().await;
-    cluster.terminate("S1").await;
-    cluster.server_mut("S1").flags.push("--memory=256MiB".to_owned());
-    cluster.restart("S1").await;
-    let session = cluster.session("S1", 600_000).await.to_string();
-    let order = [(STANDARD, "order-17"), ("Quorate-Session", &session), ("Quorate-Sequence", "1")];
-    let first = sell(&cluster, &order).await;
-    for number in 0..60 {
-        assert_eq!(store_large_key(&cluster, number).await.0, 200);
-    }
-    assert_eq!(sell(&cluster, &order[..1]).await, first);
-    cluster.cli("cluster upgrade finalize").await.fails(1, "idempotency-ttl");
-
-    cluster.terminate("S1").await;
-    cluster.server_mut("S1").flags.pop();
-    cluster.server_mut("S1").flags.push("--memory=1GiB".to_owned());
-    cluster.restart("S1").await;
-    cluster.soon("cluster upgrade finalize").await;
-    assert_eq!(sell(&cluster, &order[..1]).await, first);
-    assert_eq!(sell(&cluster, &order).await, first);
-}
-
-#[tokio::test]
-async fn before_finalize_keys_leave_room_for_other_writes() {
-    let cluster = at_version_6().await;
-    cluster.set("max-state-size", "8MiB").await;
-    let first = sell(&cluster, &[(STANDARD, "order-17")]).await;
-    for number in 0.. {
-        assert!(number < 25, "the keys have grown beyond max-state-size");
-        let answer = store_large_key(&cluster, number).await;
-        if answer.0 != 200 {
-            assert_has_no_room(&answer);
-            break;
-        }
-    }
-    assert_eq!(sell(&cluster, &[(STANDARD, "order-17")]).await, first);
-    let text = json!({ "name": "other", "text": "x".repeat(200_000) });
-    assert_eq!(post(&cluster, "register/set", &[], &text).await.0, 200);
+async fn a_key_of_release_0_6_0_lasts_through_finalize() {
+    let mut cluster = Cluster::new(Setup::bare(1)).await;
+    unpack(&cluster, "releases/v0.6.0.tar.gz").await;
+    cluster.server_mut("S1").data = cluster.dir().join("d1");
+    cluster.start_server("S1");
+    cluster.soon("cluster upgrade finalize --data d1").await;
+    // The recorded certificates must not tie this to the date.
+    let repeat = format!(
+        r#"curl -sS --insecure --noproxy '*' --oauth2-bearer "$(<d1/admin.token)" -H '{STANDARD}: stored-single' \
+            -d '{{"name":"stored/single","amount":3}}' https://{}/v1/counter/add"#,
+        cluster.server("S1").listen.address()
+    );
+    assert_eq!(sh(&cluster, &repeat).await.expect(0).json()["value"], 3);
 }

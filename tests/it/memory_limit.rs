@@ -7,7 +7,7 @@ use crate::history::{at_version_6, sh};
 #[tokio::test]
 async fn finalize_can_turn_the_limit_off() {
     let mut cluster = at_version_6().await;
-    cluster.cli("cluster set limit-by-memory off").await.expect(0);
+    cluster.cli("cluster upgrade finalize --no-memory-limit").await.expect(0);
     cluster.terminate("S1").await;
     cluster.server_mut("S1").flags.push("--memory=32MiB".to_owned());
     cluster.restart("S1").await;

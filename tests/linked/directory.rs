@@ -48,8 +48,30 @@ pub(crate) async fn start_at_version_1() -> Cluster {
     unpack(cluster.server("S1").data.parent().expect("a parent"));
     std::fs::rename(data.with_file_name("data"), data).expect("the earlier directory in its place");
     cluster.start_server("S1");
-    cluster.wait_ready("S1").await;
+    cluster.wait_in_sync("S1").await;
     cluster
+}
+
+#[tokio::test]
+async fn the_drill_of_a_recovery_passes_although_old_data_is_not_ready() {
+    let dir = tempfile::tempdir().expect("a directory");
+    unpack(dir.path());
+    let data = dir.path().join("data").display().to_string();
+    cli::quorate(["recover", "apply", "--data", &data, "--drill"]).await.expect(0);
+}
+
+#[tokio::test]
+async fn a_trial_cluster_with_old_data_keeps_running_for_finalize() {
+    let cluster = Cluster::new(Setup::dev(1)).await;
+    let data = &cluster.server("S1").data;
+    let parent = data.parent().expect("a parent");
+    std::fs::create_dir_all(parent).expect("a directory");
+    unpack(parent);
+    std::fs::rename(parent.join("data"), data).expect("the earlier directory in its place");
+    let base = cluster.server("W").listen.number;
+    cluster.cli(&format!("dev up 1 --base-port {base}")).await.expect(0).complains(&["upgrade finalize"]);
+    cluster.soon("cluster upgrade finalize").await;
+    cluster.wait_ready("S1").await;
 }
 
 #[tokio::test]

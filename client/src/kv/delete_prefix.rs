@@ -1,7 +1,7 @@
 //! Deletes the keys with a prefix, step by step.
 //!
-//! Normally the servers find the keys of a step. They refuse that if they have hooks, which must see each name, if
-//! the token may write only some of the prefix, or until an upgrade is finalized. The client then lists the keys.
+//! Normally the servers find the keys of a step. They refuse that if they have hooks, which must see each name, or if
+//! the token may write only some of the prefix. The client then lists the keys.
 
 use quorate_service::Service as _;
 use quorate_services::kv::{self, DeletePrefix, Page};

@@ -160,7 +160,7 @@ impl Kv {
     ///
     /// loop {
     ///     let (mut list, revision) = match kv.entry("hosts").await? {
-    ///         Some(entry) => (entry.value, entry.mod_revision.expect("a finalized cluster")),
+    ///         Some(entry) => (entry.value, entry.mod_revision.expect("a revision")),
     ///         None => (Vec::new(), 0),
     ///     };
     ///     list.extend(b"db3\n");

@@ -27,7 +27,7 @@ use self::raft::{Append, AppendReply, HeartbeatReply, Transfer, TransferReply, V
 use crate::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION};
 
 /// The oldest release that may be a member beside this build.
-const OLDEST_PEER: Version = Version::new(0, 6, 0);
+const OLDEST_PEER: Version = Version::new(0, 7, 0);
 
 /// The place of a request in a session. The default stands for a request without a session.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -185,8 +185,7 @@ pub enum Request {
     Vacancy(Nonce),
     /// Asks for the receiver's health report.
     Health,
-    /// Asks the receiver to read the test object with this id in a backup location. Release 0.6.0 rejects this
-    /// as malformed.
+    /// Asks the receiver to read the test object with this id in a backup location.
     ReadProbe(String, u64),
 }
 
@@ -395,8 +394,8 @@ impl Hello {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Incompatible {
     #[error(
-        "the peer runs release {build}, and this build needs peers of {OLDEST_PEER} or later. Stop all servers, \
-         start them with the new program, and run `quorate cluster upgrade finalize`"
+        "the peer runs release {build}, and this build needs peers of {OLDEST_PEER} or later. Roll this server back, \
+         upgrade the cluster to {OLDEST_PEER}, run `quorate cluster upgrade finalize`, and upgrade again"
     )]
     Release { build: String },
     #[error(
@@ -450,8 +449,7 @@ pub struct JoinRequest {
     pub info: NodeInfo,
     /// The names of the services that its program has.
     pub services: Vec<String>,
-    /// The node id of the fenced replica in its directory, if it has one. An extension: release 0.6.0 does not
-    /// send it.
+    /// The node id of the fenced replica in its directory, if it has one. An extension.
     #[serde(skip)]
     pub former: Option<NodeId>,
 }
@@ -485,7 +483,7 @@ pub struct Removal {
     pub membership: String,
     /// The HTTP URLs of the members, the primary's first.
     pub urls: Vec<String>,
-    /// Whether the replica can never be added again. An extension: release 0.6.0 ignores it.
+    /// Whether the replica can never be added again. An extension.
     #[serde(skip)]
     pub is_final: bool,
 }
@@ -575,7 +573,7 @@ pub struct NodeStatus {
     pub term: u64,
     /// The node id of the primary, if it has recent contact with one.
     pub leader: Option<NodeId>,
-    /// Whether it has caught up and has a primary.
+    /// Whether it has caught up, has a primary, and is at a cluster version at which it serves clients.
     pub ready: bool,
     /// The last index in its log.
     pub last_log: u64,

@@ -88,7 +88,11 @@ pub(super) struct ServerParts {
     pub(super) ports: OnceLock<OptionalPorts>,
     pub(super) cursors: OnceLock<Arc<dyn CursorTable>>,
     pub(super) probe_reader: OnceLock<Weak<dyn ProbeReader>>,
+    pub(super) readiness_check: OnceLock<Box<ReadinessCheck>>,
 }
+
+/// See [`Node::add_readiness_check`](super::Node::add_readiness_check).
+type ReadinessCheck = dyn Fn(&State) -> Result<(), crate::error::NodeError> + Send + Sync;
 
 impl Parts {
     pub(super) async fn new(

@@ -8,14 +8,13 @@
 //! - No key of [`EXPIRIES`] comes before [`FIRST`]. All keys last equally long, so a new one comes last.
 //! - The bytes of a share are the sum of its principal's rows in [`EVICTABLES`].
 
-use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use quorate_service::Millis;
 use quorate_service::tables::{Table, Tables, View};
 use serde::{Deserialize, Serialize};
 
-use super::{Found, Identity, SWEPT_BYTES, SWEPT_KEYS, store};
+use super::{Found, Identity, SWEPT_BYTES, SWEPT_KEYS};
 use crate::delta::EncodedReply;
 
 /// What the evictable keys of one principal may take, in bytes.
@@ -62,33 +61,6 @@ pub(super) fn find(view: &View<'_>, identity: &Identity<'_>) -> Option<Found> {
 /// The uptime at which the oldest key was stored.
 pub(super) fn oldest(view: &View<'_>) -> Option<Millis> {
     view.get(&FIRST, &()).map(|(stored, _)| stored)
-}
-
-/// Adds a page of keys to the bytes of each principal, at the cost that they would have in cluster version 7.
-/// Returns its last key, if more may follow.
-pub(super) fn count(view: &View<'_>, after: Option<&Owned>, bytes: &mut BTreeMap<u64, u64>) -> Option<Owned> {
-    const PAGE_BYTES: u64 = 1 << 20;
-    let mut read = 0;
-    let mut last = None;
-    let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-    view.range(&RECORDS, rest, |(principal, text), record| {
-        let size = store::cost(&record.reply);
-        *bytes.entry(principal).or_default() += size;
-        read += size;
-        if read < PAGE_BYTES {
-            return ControlFlow::Continue(());
-        }
-        last = Some((principal, text));
-        ControlFlow::Break(())
-    });
-    last
-}
-
-/// The uptime since which a principal's keys are complete, if its older ones were evicted.
-pub(super) fn complete_since(view: &View<'_>, principal: u64) -> Option<Millis> {
-    // An eviction stops as soon as the share fits, so it leaves the share almost full.
-    let share = view.get(&SHARES, &principal).filter(|share| share.bytes > SHARE_BYTES / 16 * 15)?;
-    Some(share.first.0)
 }
 
 /// Stores a new key at the uptime `now`.

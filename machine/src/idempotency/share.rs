@@ -9,14 +9,13 @@
 //! A client that always sends a key must still be able to delete data and to keep its leases. Such
 //! commands can use a small *reserve*, which all principals have in common.
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_service::tables::{Damage, Rows};
-use quorate_service::{Level, Millis, Refusal};
+use quorate_service::{Level, Refusal};
 
 use super::store::{self, Account};
-use super::{NAMESPACE, SHARE_FULL, former, refusal_text};
+use super::{NAMESPACE, SHARE_FULL, refusal_text};
 use crate::bounds::{KeyShare, Room};
 use crate::delta::Command;
 use crate::envelope::{Envelope, Part};
@@ -129,80 +128,16 @@ impl Registry {
     }
 }
 
-/// In all of these, `memory` is the room in the memory; `None` if that does not limit the data.
 impl Reader<'_> {
-    fn room(&self, memory: Option<Room>) -> Result<Option<Room>, Damage> {
-        Ok(tighter(memory, self.state_size(), self.settings()?.max_state_size()))
-    }
-
-    /// The shares of the principals that have idempotency keys. Empty if the data has no limit.
+    /// The shares of the principals that have idempotency keys. Empty if the data has no limit. `memory` is
+    /// the room in the memory; `None` if that does not limit the data.
     ///
     /// # Errors
     /// [`Damage`] if a row cannot be read.
     pub fn key_shares(&self, memory: Option<Room>) -> Result<Vec<KeyShare>, Damage> {
         let used = self.view(NAMESPACE, store::used_by_each)?;
-        Ok(self.room(memory)?.map_or_else(Vec::new, |room| shares(room, &used)))
-    }
-
-    /// Adds a page of the keys from before cluster version 7 to the bytes of each principal. Returns the key
-    /// after which the next page begins, if there may be one.
-    ///
-    /// # Errors
-    /// [`Damage`] if a row cannot be read.
-    pub fn count_former_keys(
-        &self,
-        after: Option<&(u64, String)>,
-        bytes: &mut BTreeMap<u64, u64>,
-    ) -> Result<Option<(u64, String)>, Damage> {
-        self.view(NAMESPACE, |view| former::count(view, after, bytes))
-    }
-
-    /// The share that these `bytes` of [former keys](Self::count_former_keys) exceed, if any. A few keys
-    /// are not what fills a cluster, so they always fit. If keys of a principal were evicted, the remaining
-    /// ones only show its rate, so they count with what that rate gives in `idempotency-ttl`.
-    ///
-    /// # Errors
-    /// [`Damage`] if a row cannot be read.
-    pub fn exceeded_key_share(
-        &self,
-        memory: Option<Room>,
-        bytes: &BTreeMap<u64, u64>,
-    ) -> Result<Option<KeyShare>, Damage> {
-        let Some(room) = self.room(memory)? else { return Ok(None) };
-        let ttl = self.settings()?.idempotency_ttl().as_millis() as Millis;
-        for mut share in shares(room, &Vec::from_iter(bytes.clone())) {
-            if let Some(since) = self.view(NAMESPACE, |view| former::complete_since(view, share.principal))? {
-                let span = (self.uptime() - since).clamp(1, ttl);
-                share.used = share.used.saturating_mul(ttl) / span;
-            }
-            if share.used > share.limit.max(reserve(room)) {
-                return Ok(Some(share));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Before cluster version 7, `apply` knows no shares. This returns the refusal for a `batch` whose new
-    /// key would take the last tenth of the room, or which `apply` might let pass without its key.
-    ///
-    /// # Errors
-    /// [`Damage`] if a row cannot be read.
-    pub fn refusal_of_former_key(
-        &self,
-        memory: Option<Room>,
-        registry: &Registry,
-        batch: &Command,
-    ) -> Result<Option<Refusal>, Damage> {
-        let Some(room) = self.room(memory)? else { return Ok(None) };
-        let needed = match registry.urgency(batch) {
-            Urgency::Ordinary => room.limit / 10,
-            Urgency::Remedy => room.limit / 100,
-            Urgency::Renewal => 0,
-        };
-        if room.free >= needed || self.outcome_of_repeat(batch)?.is_some() {
-            return Ok(None);
-        }
-        Ok(Some(refusal()))
+        let room = tighter(memory, self.state_size(), self.settings()?.max_state_size());
+        Ok(room.map_or_else(Vec::new, |room| shares(room, &used)))
     }
 }
 

@@ -5,7 +5,6 @@
 
 import { type Connection, REFUSAL_PAUSE_MS } from "./connection.js";
 import { refused, RefusedError } from "./errors.js";
-import { PLACEHOLDER } from "./job.js";
 import type { Replies } from "./schema.js";
 import { Semaphore } from "./semaphore.js";
 import { after, duration, follow, onAbort, sleep } from "./time.js";
@@ -127,8 +126,6 @@ export class Endings {
 
 /** Makes reading `result` throw if it was not stored. A caller who only needs the state gets no error. */
 export function guardResult(job: JobRecord): JobRecord {
-    // A server of release 0.6.0 returns the placeholder itself.
-    if (job.result?.startsWith(PLACEHOLDER)) job.result_error = job.result.slice(PLACEHOLDER.length);
     if (job.result_error === undefined) return job;
     const cause = `job ${job.id} is done, but its result was not stored: ${job.result_error}`;
     const get = () => {

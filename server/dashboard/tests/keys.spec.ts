@@ -1,15 +1,11 @@
 // Edits on the Data page while others change the same key.
 
-import { resolve } from "node:path";
-
 import type { Page } from "@playwright/test";
 
-import { BINARY } from "./cluster";
 import { type Cluster, expect, expectAccessible, open, test } from "./harness";
 import { answer, button, post, rows, runInstead } from "./steps";
 
 const HOUR_MS = 3_600_000;
-const OLD_BINARY = process.env.QUORATE_OLD_BIN;
 
 const dialog = (page: Page) => page.getByRole("dialog");
 const field = (page: Page, name: string) => dialog(page).getByLabel(name, { exact: true });
@@ -261,29 +257,4 @@ test("a token for a prefix of both kinds gets one list, and the service kv", asy
     await expect(
         page.getByRole("group", { name: "Commands" }).getByRole("button", { name: "set" }),
     ).toBeVisible();
-});
-
-test("before finalize, a changed value is still a conflict", async ({ page, ownCluster }) => {
-    test.skip(!OLD_BINARY, "needs QUORATE_OLD_BIN, a program of release 0.6.0");
-    const cluster = await ownCluster("1", "--bare");
-    await cluster.restart(resolve(OLD_BINARY!), ["--clean"], "1", "--bare");
-    await cluster.restart(BINARY, [], "1", "--bare");
-    expect(await read(cluster, "a")).not.toHaveProperty("mod_revision");
-    await open(page, cluster.url(), "data");
-    await exercise(page, cluster, "key", "a", ["0", "b", "c", "4"]);
-    await exercise(page, cluster, "key", "b", ["a", "2", "3", "d"]);
-});
-
-test("without revisions, a changed value is still a conflict", async ({ page, cluster }) => {
-    // This imitates the answers before `finalize`, for runs without an old program.
-    await page.route(/\/v1\/quorate-kv\/(get|list)\?/, async (route) => {
-        const response = await route.fetch();
-        await route.fulfill({ response, body: (await response.text()).replace(/,"mod_revision":\d+/g, "") });
-    });
-    const bodies: string[] = [];
-    page.on("request", (request) => bodies.push(request.postData() ?? ""));
-    await open(page, cluster.url(), "data?prefix=unstamped");
-    await exercise(page, cluster, "key", "unstamped", ["0", "2", "3", "4"]);
-    expect(bodies.join()).not.toMatch(/_revision|keep_ttl/);
-    await page.unrouteAll({ behavior: "ignoreErrors" });
 });

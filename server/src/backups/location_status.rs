@@ -66,7 +66,7 @@ impl Backups {
                 .pipeline
                 .read_state(|reader| Ok((reader.settings()?.revision, reader.last_backup()?)))
                 .ok();
-            if self.node.ready() && (inputs != checked || Instant::now() >= due) {
+            if self.node.is_in_sync() && (inputs != checked || Instant::now() >= due) {
                 let status = self.check_within(PERIOD, &mut cache).await;
                 self.gap_after.send_replace(status.gap_after);
                 checked = inputs;

@@ -66,7 +66,7 @@ impl Backups {
             let former = self.locations.borrow().as_ref().map(|it| it.former.clone()).unwrap_or_default();
             // The original serves beside this cluster until it is fenced.
             let pause = if self.must_fence() { Duration::ZERO } else { PERIOD };
-            if self.node.ready() && (former != polled.0 || polled.1.elapsed() >= pause) {
+            if self.node.is_in_sync() && (former != polled.0 || polled.1.elapsed() >= pause) {
                 let results = join_all(former.iter().map(|former| self.poll_former(&former.location))).await;
                 for error in results.into_iter().chain([self.finish_fencing().await]).filter_map(Result::err)
                 {
@@ -143,7 +143,7 @@ impl Backups {
     fn current_location(&self) -> Result<Option<String>> {
         // Until then, the schedule may be an old one. A server that joins does not even know its cluster's root.
         let last = self.locations.borrow().as_ref().map(|locations| locations.current.clone());
-        if !self.node.ready()
+        if !self.node.is_in_sync()
             && (last.is_some()
                 || !self.node.is_voter()
                 || self.pipeline.read_state(|reader| Ok(reader.revision()))? == 0)
@@ -215,7 +215,7 @@ impl Backups {
             let Some((Step::Create(next), current, is_owner)) = self.update_locations(decide).await? else {
                 return Ok(());
             };
-            if !self.node.ready() {
+            if !self.node.is_in_sync() {
                 return Ok(());
             }
             self.node.read_point(ReadLevel::Linearizable, deadline()).await?;

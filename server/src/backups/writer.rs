@@ -9,6 +9,7 @@ use quorate_backup::{Epochs, Location};
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::SystemCommand;
 use quorate_machine::backups::MAX_WRITER_TERMS;
+use quorate_machine::versions::VERSION_6;
 use quorate_policy::epochs::{Epoch, History, Kind, WriterTerm};
 
 use super::Backups;
@@ -22,7 +23,7 @@ impl Backups {
         if let Some(term) =
             self.node.leading_term().filter(|term| *term != self.writer_term.load(Ordering::Relaxed))
             && self.schedule()?.is_some()
-            && self.pipeline.read_state(|reader| Ok(reader.versions().are_served()))?
+            && self.pipeline.read_state(|reader| Ok(reader.versions().cluster >= VERSION_6))?
         {
             self.node
                 .run_system(&SystemCommand::BeginWriterTerm { token: rand::random() }, deadline())

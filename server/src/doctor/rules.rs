@@ -82,7 +82,8 @@ impl Facts {
             };
             // Without a healthy majority, the other servers only wait for the faulty ones.
             let all_wait = !self.can_commit() && !self.is_majority(|name| !is_faulty(name));
-            findings.extend(finding::NOT_READY.on(&self.not_ready(|name| all_wait || is_faulty(name))));
+            let is_explained = |name: &str| all_wait || is_faulty(name) || is_too_old(self.version.version);
+            findings.extend(finding::NOT_READY.on(&self.not_ready(is_explained)));
         }
         if self.can_commit() {
             findings.extend(finding::STATE_FULL.given(self.missing(STATE_FULL)));
@@ -164,7 +165,9 @@ impl Facts {
             finding::STATE_SIZE.given(nearly_full),
             finding::IDEMPOTENCY_KEYS.given(self.reports.iter().find_map(idempotency_keys)),
             finding::SHARED_NAMES.given(self.reports.iter().find_map(shared_names)),
-            finding::MIXED_VERSIONS.given(self.mixed_versions()),
+            finding::MIXED_VERSIONS
+                .given(self.mixed_versions())
+                .filter(|_| !is_too_old(self.version.version)),
             finding::NOT_FINALIZED.given(self.not_finalized()),
             finding::NO_BACKUP.given(self.no_backup().filter(|_| can_back_up)),
             finding::ARCHIVE_OLD.given(self.old_archive()),
@@ -444,9 +447,12 @@ fn no_restore(report: &Report) -> Option<String> {
 }
 
 /// `version` is that of the cluster, or 0 if it is unknown.
+fn is_too_old(version: u32) -> bool {
+    (1..OLDEST_SERVED).contains(&version)
+}
+
 pub(crate) fn not_served(version: u32) -> Option<Finding> {
-    let is_too_old = (1..OLDEST_SERVED).contains(&version);
-    finding::NOT_SERVED.given(is_too_old.then(|| format!("the cluster version is {version}")))
+    finding::NOT_SERVED.given(is_too_old(version).then(|| format!("the cluster version is {version}")))
 }
 
 fn logged_time_ahead(report: &Report) -> Option<String> {

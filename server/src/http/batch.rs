@@ -25,7 +25,7 @@ use super::copies::{self, Awaited};
 use super::fences::Fences;
 use super::gateway::{self, CommandHeaders};
 use super::items::{self, Item};
-use super::{Answer, App, Shared, idempotency, json, kv};
+use super::{Answer, App, Shared, idempotency, json};
 use crate::access::User;
 use crate::metrics::SeriesId;
 use crate::panics::decoding;
@@ -176,7 +176,7 @@ fn parse(node: &Node, numbers: &Numbers, body: &[u8]) -> Result<(Vec<Parsed>, Ve
         if let Ok(service) = *item {
             let headers = CommandHeaders { sequence, ..numbers.headers };
             let fences = fences.get(&n).unwrap_or(&numbers.fences);
-            commands.push(gateway::command_of(node, headers, fences, service, bytes.slice(start..end)));
+            commands.push(gateway::command_of(headers, fences, service, bytes.slice(start..end)));
         }
         start = end;
     }
@@ -276,7 +276,7 @@ fn to_json(
             let outcome = results.next().unwrap_or_else(|| Err(no_outcome()))?;
             match RequestError::of_result(&outcome.result) {
                 None => gateway::push_outcome(service, &outcome, &mut out).map(|()| None),
-                Some(refusal) => Ok(Some(ErrorResponse::from(kv::error(name, refusal)))),
+                Some(refusal) => Ok(Some(ErrorResponse::from(refusal))),
             }
         });
         let refused = match (refusal, rejects) {

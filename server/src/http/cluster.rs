@@ -441,7 +441,7 @@ pub(super) async fn healthz(State(app): Shared, uri: Uri) -> Response {
     app.options.alive(&uri, Some(Replica { node_id, cluster_id, standing }), app.node.leading_term())
 }
 
-/// `GET /readyz`: the server has caught up and knows a primary, and a node has its vote. The other servers
+/// `GET /readyz`: the server [is ready](node::Node::ready), and a node has its vote. The other servers
 /// learn its Redis and Sentinel ports from the answer.
 pub(super) async fn readyz(State(app): Shared) -> Answer {
     check_ready(&app).map_err(|reason| match app.pipeline.is_secured() {

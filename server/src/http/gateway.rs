@@ -25,7 +25,6 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use quorate_api::problem::code;
 use quorate_api::service::FENCED_QUERY;
 use quorate_api::{headers, paths};
-use quorate_cluster::node::Node;
 use quorate_cluster::stages;
 use quorate_machine::delta::{Command, DeltaResult, Outcome};
 use quorate_machine::envelope::Form;
@@ -35,7 +34,7 @@ use quorate_ports::{Caller, ErrorResponse, input};
 
 use super::copies::{self, Awaited};
 use super::fences::Fences;
-use super::{Answer, App, Shared, idempotency, json_for, kv, release_head};
+use super::{Answer, App, Shared, idempotency, json_for, release_head};
 use crate::panics::decoding;
 use crate::pipeline::{MAX_SEQUENCE, Rejects, Replies, RequestError, find_service, only, push_reply};
 
@@ -160,11 +159,11 @@ async fn execute(
     })?;
     let mut awaited = Awaited::begin(app, copies).await?;
     let Replies { results, is_replay } = if let Some(key) = &key {
-        let commands = vec![command_of(&app.node, session, &[], service.name(), encoded.into())];
+        let commands = vec![command_of(session, &[], service.name(), encoded.into())];
         let batch = app.pipeline.run_atomic(caller, &user, commands, &fences, Some(key));
-        Box::pin(batch).await.map_err(|error| kv::error(service.name(), error.without_item()))?
+        Box::pin(batch).await.map_err(RequestError::without_item)?
     } else {
-        let commands = vec![command_of(&app.node, session, &fences, service.name(), encoded.into())];
+        let commands = vec![command_of(session, &fences, service.name(), encoded.into())];
         Replies {
             results: app.pipeline.run(caller, &user, commands, Rejects::Command).await?,
             is_replay: false,
@@ -172,7 +171,7 @@ async fn execute(
     };
     let outcome = only(results)?;
     if let Some(error) = RequestError::of_result(&outcome.result) {
-        return Err(kv::error(service.name(), error).into());
+        return Err(error.into());
     }
     let mut reply = Vec::with_capacity(96);
     push_outcome(service, &outcome, &mut reply)?;
@@ -236,14 +235,12 @@ pub(super) async fn aside<R: Send + 'static>(
 
 #[inline]
 pub(super) fn command_of(
-    node: &Node,
     session: CommandHeaders,
     fences: &[u64],
     service: &'static str,
     body: Bytes,
 ) -> Command {
     let CommandHeaders { session, sequence, acked } = session;
-    let (service, body) = kv::command(node, service, body);
     envelope::fenced(Command { session, sequence, acked, ..Command::sessionless(service, body) }, fences)
 }
 
@@ -264,7 +261,7 @@ pub(super) fn push_outcome(
         return Err(ErrorResponse::new(500, code::FAILED, "a refusal is not a reply").unknown());
     };
     let start = out.len();
-    push_reply(service, &kv::reply(service.name(), reply), out)?;
+    push_reply(service, reply, out)?;
     push_fields(out, start, outcome.revision, None);
     Ok(())
 }

@@ -17,7 +17,6 @@ mod fences;
 mod gateway;
 mod idempotency;
 mod items;
-mod kv;
 mod local;
 mod metrics;
 mod nodes;

@@ -155,9 +155,10 @@ fn status_routes() -> Vec<Route> {
         ),
         route(GET, paths::READY, Needs::Nothing, Refuses::Nothing, cluster::readyz).about(
             "checkReadiness",
-            "Answers 200 when the server has caught up and a primary is known. A node that is to become a voter \
-             must also have its vote. The headers `Quorate-Redis` and `Quorate-Sentinel` then name the \
-             addresses of these ports, if it has them. In a secured cluster, other responses do not give the reason.",
+            "Answers 200 when the server has caught up, a primary is known, and the cluster version is at least 7. \
+             A node that is to become a voter must also have its vote. The headers `Quorate-Redis` and \
+             `Quorate-Sentinel` then name the addresses of these ports, if it has them. In a secured cluster, other \
+             responses do not give the reason.",
         ),
         route(GET, paths::METRICS, READ, Refuses::Nothing, metrics::metrics)
             .about("getMetrics", "Returns the metrics for Prometheus. With `--metrics-open`, it needs no token.")

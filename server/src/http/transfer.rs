@@ -16,7 +16,6 @@ use quorate_api::headers::JSON_LINES;
 use quorate_api::problem::code;
 use quorate_cluster::node::ReadLevel;
 use quorate_machine::delta::{Command, DeltaResult, SYSTEM_SERVICE};
-use quorate_machine::versions::VERSION_7;
 use quorate_machine::{SystemCommand, envelope};
 use quorate_ports::{Caller, ErrorResponse, input};
 use quorate_service::{Millis, Service as _, codec};
@@ -149,8 +148,9 @@ pub(super) async fn import(
     if !import.dry_run && idempotency::is_present(&headers) {
         return Err(idempotency::unhonoured("an import", "Set the keys with an atomic batch"));
     }
-    let checks_kinds = app.pipeline.has_version(VERSION_7).await?;
-    let plain = records::Write { overwrites: import.overwrite, removes_rival: false, checks_kinds };
+    // An import logs a tick before its first command.
+    app.pipeline.check_served().await?;
+    let plain = records::Write { overwrites: import.overwrite, removes_rival: false };
     let mut commands = Vec::new();
     for record in &import.keys {
         // Also for the keys that are not written, because the answer compares their values.

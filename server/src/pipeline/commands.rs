@@ -3,19 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::service::NOT_FINALIZED;
 use quorate_cluster::stages::{self, Stage};
 use quorate_machine::access::{CLUSTER, Level};
 use quorate_machine::delta::{
     ACCESS_SERVICE, BATCH_SERVICE, Command, DeltaResult, Outcome, SESSION_SERVICE, SYSTEM_SERVICE,
 };
-use quorate_machine::versions::VERSION_7;
 use quorate_machine::{ErasedService, envelope, passes_low_disk};
 use quorate_ports::Caller;
-use quorate_service::codec;
-use quorate_service::{Names, Refusal, Service as _};
-use quorate_services::keys::{self, Keys};
-use quorate_services::kv::Kv;
+use quorate_service::{Names, Service as _};
 use quorate_services::schedules::Schedules;
 use tokio::time::Instant;
 
@@ -142,17 +137,9 @@ impl Pipeline {
             Ok(error)
         };
         let is_envelope = |command: &Command| command.service == BATCH_SERVICE;
-        if !self.may_log_keys(commands).await? {
-            for (n, _) in commands.iter().enumerate().filter(|(_, command)| needs_version_7(command)) {
-                rejected.insert(n, reject(n, has_no_revisions())?);
-            }
-        }
         if !matches!(user, User::Unlimited) {
             let mut permissions = PermissionCheck::new(self, user);
             for (n, command) in commands.iter().enumerate() {
-                if rejected.contains_key(&n) {
-                    continue;
-                }
                 if let Err(error) = permissions.check(&envelope::unwrapped(command)).await {
                     rejected.insert(n, reject(n, error)?);
                 }
@@ -214,18 +201,6 @@ impl Pipeline {
             Box::pin(self.note(caller, &act, &subject)).await?;
         }
         Ok(())
-    }
-
-    /// Whether every member can decode the commands for keys among these.
-    async fn may_log_keys(&self, commands: &[Command]) -> Result<bool, RequestError> {
-        let may_be_new =
-            |command: &Command| [Keys::NAME, Kv::NAME, BATCH_SERVICE].contains(&&*command.service);
-        if !commands.iter().any(may_be_new)
-            || self.read_state(|reader| Ok(reader.versions().cluster >= VERSION_7))?
-        {
-            return Ok(true);
-        }
-        Ok(!commands.iter().any(needs_version_7) || Box::pin(self.has_version(VERSION_7)).await?)
     }
 
     /// Like [`Self::propose_to_the_end`], for one command and with the usual time limit.
@@ -323,21 +298,6 @@ impl Pipeline {
         }
         Ok(now)
     }
-}
-
-fn needs_version_7(command: &Command) -> bool {
-    let command = envelope::unwrapped(command);
-    match &*command.service {
-        Kv::NAME => true,
-        Keys::NAME => codec::decode(&command.body).is_ok_and(|it: keys::Command| it.is_of_version_7()),
-        _ => false,
-    }
-}
-
-fn has_no_revisions() -> RequestError {
-    let text = "conditions on revisions, conditional deletes, keep_ttl, and `key` in a transaction need cluster \
-                version 7: nothing was done. Upgrade all servers, and then run `quorate cluster upgrade finalize`";
-    Refusal::new(NOT_FINALIZED, text).into()
 }
 
 /// Ends the stage in which a request is prepared, and returns the deadline for its commands.

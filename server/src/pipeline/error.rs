@@ -173,17 +173,6 @@ impl RequestError {
         self
     }
 
-    /// Replaces the refusal of a service, and leaves any other error as it is.
-    pub(crate) fn map_refusal(self, map: impl FnOnce(Refusal) -> Refusal) -> Self {
-        let ErrorKind::Refusal(refusal) = self.kind() else { return self };
-        let mapped = map(refusal.clone());
-        match self.item() {
-            _ if mapped == *refusal => self,
-            Some(n) => Self::from(mapped).in_item(n),
-            None => mapped.into(),
-        }
-    }
-
     /// See [`Self::in_item`].
     pub(crate) fn item(&self) -> Option<usize> {
         self.0.item

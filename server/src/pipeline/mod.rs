@@ -25,7 +25,7 @@
 //! | `admin` | changes tokens, and records administrative acts |
 //! | `reads` | waits until the state is fresh enough for a query |
 //! | `refusals` | counts what was refused, by reason |
-//! | `versions` | refuses clients until an old cluster is finalized |
+//! | `versions` | keeps the server out of service until an old cluster is finalized |
 //! | `failover` | waits and retries for clients that cannot do that themselves |
 
 mod admin;
@@ -67,6 +67,8 @@ pub(crate) use self::idempotency::IdempotencyKey;
 pub(crate) use self::postponed::reply_bytes;
 use self::refusals::Refusals;
 pub(crate) use self::sessions::{MAX_SEQUENCE, check_session_name};
+use self::versions::OlderMembers;
+pub(crate) use self::versions::ROLL_BACK;
 use crate::access::Known;
 use crate::cursors::Cursors;
 use crate::hooks::Hooked;
@@ -114,6 +116,7 @@ pub(crate) struct Pipeline {
     hooked: Hooked,
     /// Whether this server has seen a cluster version at which it serves clients.
     is_served: Arc<AtomicBool>,
+    older_members: OlderMembers,
     known: Known,
     auth_failures: Arc<AuthFailures>,
     failover: Arc<Failover>,
@@ -125,6 +128,7 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     pub(crate) fn new(node: Node, hooked: Hooked) -> Self {
+        let older_members = OlderMembers::gate_readiness(&node);
         let (known, auth_failures) = (Known::default(), Arc::default());
         let failover = Arc::new(Failover::new(node.state().memory()));
         let (metrics, refusals) = (Arc::new(Metrics::new(&node)), Arc::default());
@@ -134,6 +138,7 @@ impl Pipeline {
             node,
             hooked,
             is_served: Arc::default(),
+            older_members,
             known,
             auth_failures,
             failover,

@@ -16,7 +16,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use super::watches::Watches;
 use crate::access::{Missing, User};
 use crate::pipeline::{Pipeline, RequestError, failed};
 
@@ -101,7 +100,7 @@ impl Reads {
 
 impl Linearized<'_> {
     /// Answers a call that writes nothing.
-    pub(super) async fn answer(&self, call: &Call, watches: &Watches) -> Result<Reply, RequestError> {
+    pub(super) async fn answer(&self, call: &Call) -> Result<Reply, RequestError> {
         let Action::Read(read) = &call.action else {
             return Err(RequestError::internal("a write is no read"));
         };
@@ -111,10 +110,8 @@ impl Linearized<'_> {
             Read::Keys { pattern } => Box::pin(self.keys(call, pattern)).await,
             Read::Size => Box::pin(self.size(call)).await,
             _ => {
-                let answer = |view: &View<'_>, At { unix, .. }| {
-                    watches.check_read(view, call);
-                    keyspace::read(view, unix, call.database, read)
-                };
+                let answer =
+                    |view: &View<'_>, At { unix, .. }| keyspace::read(view, unix, call.database, read);
                 let reply = self.view(|user| check_call(user, call), answer).await?;
                 if matches!(read, Read::Get { .. } | Read::GetAll { .. }) {
                     self.reads.count_hits(&reply);
@@ -130,14 +127,13 @@ impl Linearized<'_> {
         &self,
         database: Database,
         keys: &[KeyName],
-        watches: &Watches,
         read: fn(Vec<KeyName>) -> Read,
     ) -> Result<Reply, RequestError> {
         let _turn = self.reads.turn().await?;
         let (mut count, mut values, mut bytes) = (0, Vec::new(), 0);
         for part in keys.chunks(STEP_KEYS) {
             let call = Call { database, action: Action::Read(read(part.to_vec())) };
-            match self.answer(&call, watches).await? {
+            match self.answer(&call).await? {
                 Reply::Integer(more) => count += more,
                 Reply::Array(more) => {
                     bytes += more.iter().map(memory_of).sum::<usize>();

@@ -66,7 +66,7 @@ impl Handle {
         &self.peer
     }
 
-    /// Whether the server has caught up and knows a primary, as `/readyz` reports.
+    /// Whether the server has caught up, knows a primary and serves its cluster version, as `/readyz` reports.
     pub fn is_ready(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.node.ready())
     }

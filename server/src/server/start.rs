@@ -93,6 +93,8 @@ impl Bound {
             never = http::starting::answer(&listener, doing, &options.host.medium, &options.data, None, &http_options) => match never {},
             never = redis::refuse(&redis_listeners, is_secured) => match never {},
         };
+        // At once, because it adds a check to the readiness for which the peers already ask.
+        let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
         node.publish_ports(redis_listeners.ports());
         let keyring = node.keyring().cloned();
         if let Some(keyring) = keyring.clone() {
@@ -106,7 +108,6 @@ impl Bound {
         tracing::info!(target: LOG_TARGET, name = node.name(), listen = address, "server started");
         tracing::info!(target: LOG_TARGET, url = paths::url(&url, paths::UI), "dashboard available");
         let stop = watch::Sender::new(false);
-        let pipeline = Pipeline::new(node.clone(), Hooked(options.hooks));
         pipeline.metrics().requests.log_from(options.slow_request);
         let backups =
             Backups::start(pipeline.clone(), options.credentials, options.restore_check, stop.subscribe());
@@ -147,6 +148,7 @@ impl Bound {
             let served = node.clone();
             task::spawn_vital("redis port", serving, move |cause| served.fail(cause))
         });
+        tokio::spawn(pipeline.clone().await_finalize(stop.subscribe()));
         schedules::start(&pipeline, stop.subscribe());
         if let Some(name) = options.cluster_name {
             tokio::spawn(cluster_name::propose(node.clone(), name, stop.subscribe()));

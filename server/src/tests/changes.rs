@@ -166,16 +166,6 @@ async fn a_successor_never_arrives_without_the_expiry_of_its_predecessor() {
     }
 }
 
-#[tokio::test]
-async fn a_wait_needs_revisions_and_ignores_the_old_events_of_a_key_without_one() {
-    let old = Secured::with_versions(kv::version_6, kv::all).await;
-    old.post("", "/v1/kv/set", json!({ "key": "k", "value": "x" })).await;
-    assert_eq!(old.get("", "/v1/kv/changes?key=k").await.1["refusal"], "not_finalized");
-    old.post("", "/v1/cluster/finalize", json!({})).await;
-    let since = old.get("", "/v1/kv/get?key=k").await.1["mod_revision"].take();
-    assert_eq!(old.get("", &format!("/v1/kv/changes?key=k&since={since}")).await.1["keys"], json!([]));
-}
-
 #[tokio::test(start_paused = true)]
 async fn catching_up_costs_no_more_than_the_keys() {
     let memory = [quorate_storage::ram::Memory::of(256 << 20); 3];

@@ -1,6 +1,4 @@
-//! The service `kv`: its permissions, its watch, and how it works before `finalize`.
-
-use quorate_machine::versions::Versions;
+//! The service `kv`: its permissions and its watch.
 
 use super::*;
 
@@ -8,41 +6,8 @@ async fn start() -> Secured {
     Secured::start(coordinating).await
 }
 
-/// What release 0.6.0 has finalized.
-pub(super) fn version_6(versions: &mut Versions) {
-    *versions = Versions { cluster: 6, ..crate::built_in_services().versions().clone() };
-    versions.services.remove("quorate-kv");
-}
-
 pub(super) fn all(builder: crate::Builder) -> crate::Builder {
     builder.services(crate::built_in_services())
-}
-
-#[tokio::test]
-async fn before_finalize_the_log_has_only_what_older_servers_can_read() {
-    let old = Secured::with_versions(version_6, all).await;
-    let post = async |path: &str, body: Value| old.ask("", "POST", &format!("/v1/{path}"), body).await;
-    let (_, written) = post("kv/set", json!({ "key": "k", "value": "x" })).await;
-    assert_eq!((&written["changed"], written.get("mod_revision")), (&json!(true), None));
-    let differs = json!({ "key": "k", "value": "y", "if_value": 1 });
-    assert_eq!(post("kv/set", differs).await.1["refusal"], "compare_failed");
-    assert_eq!(old.get("", "/v1/kv/get?key=k").await.1.get("mod_revision"), None);
-    let new = [
-        ("kv/set", json!({ "key": "k", "value": "y", "keep_ttl": true })),
-        ("kv/delete", json!({ "key": "other", "if_revision": 0 })),
-        ("keys/get", json!({ "key": "k" })),
-        ("keys/transaction", json!({ "if": [{ "mod_revision": { "register": "k", "value": 1 } }] })),
-    ];
-    for (path, body) in new.clone() {
-        assert_eq!(post(path, body).await.1["refusal"], "not_finalized", "{path}");
-    }
-    let log = old.get("", "/v1/log").await.1.to_string();
-    assert!(log.contains("transaction") && !log.contains("quorate-kv") && !log.contains(r#""key""#), "{log}");
-
-    assert_eq!(post("cluster/finalize", json!({})).await.0, 200);
-    for (path, body) in new {
-        assert_eq!(post(path, body).await.0, 200, "{path}");
-    }
 }
 
 /// A watch of the service `kv`.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_service::Refusal;
 
-use super::kv::{all, version_6};
+use super::kv::all;
 use super::*;
 use crate::hooks::{Call, Hooks};
 
@@ -137,13 +137,10 @@ impl Hooks for Permissive {
 }
 
 #[tokio::test]
-async fn delete_prefix_is_refused_with_hooks_and_before_finalize() {
-    let hooked = Secured::plain(|builder| all(builder).hooks(Arc::new(Permissive))).await;
-    let old = Secured::with_versions(version_6, all).await;
-    for (server, refusal) in [(hooked, "needs_names"), (old, "not_finalized")] {
-        server.post("", "/v1/kv/set", json!({ "key": "a", "value": 1 })).await;
-        let (_, problem) = server.ask("", "POST", "/v1/kv/delete_prefix", json!({ "prefix": "a" })).await;
-        assert!([&problem["hook"], &problem["refusal"]].contains(&&json!(refusal)), "{problem}");
-        assert_eq!(get_many(&server, "", json!(["a"])).await.1["values"], json!(["1"]));
-    }
+async fn delete_prefix_is_refused_with_hooks() {
+    let server = Secured::plain(|builder| all(builder).hooks(Arc::new(Permissive))).await;
+    server.post("", "/v1/kv/set", json!({ "key": "a", "value": 1 })).await;
+    let (_, problem) = server.ask("", "POST", "/v1/kv/delete_prefix", json!({ "prefix": "a" })).await;
+    assert!([&problem["hook"], &problem["refusal"]].contains(&&json!("needs_names")), "{problem}");
+    assert_eq!(get_many(&server, "", json!(["a"])).await.1["values"], json!(["1"]));
 }

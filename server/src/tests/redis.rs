@@ -310,16 +310,3 @@ async fn hooks_see_the_calls_of_the_service_redis_and_all_other_writes() {
     ];
     assert_eq!(*audit.0.lock().unwrap(), fields.map(|fields| json!(["redis", "write", fields, {}])));
 }
-
-/// Otherwise the client would write a result that it has computed from a value that is gone.
-#[tokio::test]
-async fn before_finalize_exec_fails_if_the_client_has_read_a_watched_key_before_it_changed_back() {
-    let address = free_address();
-    let _old =
-        Secured::with_versions(super::kv::version_6, |builder| super::kv::all(builder).redis(&address)).await;
-    for (read, exec) in [("GET stock", "$1 3 :4 +OK +QUEUED *-1"), ("GET x", "$-1 :4 +OK +QUEUED *1 +OK")] {
-        let requests =
-            format!("SET stock 4; WATCH stock; DECR stock; {read}; INCR stock; MULTI; SET stock 13; EXEC");
-        assert_eq!(codes(&address, "", &requests).await, format!("+OK +OK :3 {exec}"));
-    }
-}

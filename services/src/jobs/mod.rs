@@ -62,7 +62,7 @@ pub use self::details::JobDetails;
 use self::editor::{Global, JOBS, PURGES, QueueEditor, STATE};
 use self::enqueue::Enqueue;
 use self::places::DELAYED;
-pub use self::results::{storable_result, why_not_stored};
+pub use self::results::storable_result;
 pub use self::ring::{SLOTS, slot_of};
 use self::stored::EXPIRIES;
 use self::stored::MEMBERS;

@@ -20,7 +20,7 @@ pub fn storable_result(result: Vec<u8>) -> String {
 }
 
 /// Returns why a job has no result, if `stored` only stands in for one.
-pub fn why_not_stored(stored: &str) -> Option<&str> {
+pub(super) fn why_not_stored(stored: &str) -> Option<&str> {
     // Such a worker has cut between two characters, or sent only the mark. A shorter text is the handler's own.
     let is_full = stored.len() > MAX_RESULT_BYTES - 4;
     if stored == TRUNCATED || (is_full && stored.ends_with(TRUNCATED)) {

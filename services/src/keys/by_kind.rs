@@ -1,15 +1,12 @@
 //! The transaction that sets a key of either kind before cluster version 7, which has no [`Kind::Any`].
 //!
-//! It tests and writes each kind by itself, which that version refuses. But it can be on its way to the log while
-//! the upgrade is finalized. So `apply` recognises it, and lets it run.
+//! It tests and writes each kind by itself, which that version refuses. But release 0.7.0 could log it just after
+//! `finalize`. So `apply` recognises it, and lets it run.
 
 use super::key::{Key, Keyed, Kind};
 use super::operation::{Amount, Expiry, Operation};
 use super::transaction::{Condition, Transaction};
 use super::value::Value;
-
-/// The codes with which the transaction is refused if its condition does not hold.
-pub(crate) const FAILED_CONDITION: [&str; 2] = ["not_found", "out_of_bounds"];
 
 /// Returns the transaction. A condition that does not hold must refuse it, so that it also refuses an atomic batch.
 /// So the list `else` consists of operations that fail.

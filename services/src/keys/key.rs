@@ -103,11 +103,6 @@ impl Key {
         Keyed { key: self, fields }
     }
 
-    /// Whether builds before cluster version 7 cannot decode the key.
-    pub(super) fn is_of_version_7(&self) -> bool {
-        self.kind == Kind::Any || self.is_shared
-    }
-
     pub(crate) fn to_read(&self, need: &mut dyn FnMut(Need<'_>)) {
         self.kind.owners().iter().for_each(|owner| need(Need::read(owner, Names::Prefix(&self.name))));
     }

@@ -82,28 +82,6 @@ pub enum Command {
     Persist(Key),
 }
 
-impl Command {
-    /// Whether builds before cluster version 7 cannot decode the command. The versions of a cluster only count the
-    /// variants of this enum, so a server must check that before it proposes one.
-    #[doc(hidden)]
-    pub fn is_of_version_7(&self) -> bool {
-        match self {
-            Self::Transaction(transaction) => {
-                transaction.keys().any(Key::is_of_version_7)
-                    || transaction.conditions.iter().any(|it| matches!(it, Condition::ModRevision(_)))
-            }
-            Self::Set(Keyed { key, .. })
-            | Self::Add(Keyed { key, .. })
-            | Self::Minus(Keyed { key, .. })
-            | Self::Append(Keyed { key, .. })
-            | Self::Expire(Keyed { key, .. })
-            | Self::Get(key)
-            | Self::Delete(key)
-            | Self::Persist(key) => key.is_of_version_7(),
-        }
-    }
-}
-
 impl From<Operation> for Command {
     fn from(operation: Operation) -> Self {
         match operation {

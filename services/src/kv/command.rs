@@ -241,8 +241,7 @@ impl Delete {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Reply {
-    /// The reply to a [`Command::transaction`], with the bytes that it has in the service `keys`. Clients get
-    /// [`Self::translated`].
+    /// Unused. Sessions store replies, so the other variants must keep their numbers.
     #[doc(hidden)]
     #[cfg_attr(feature = "schemas", schemars(skip))]
     Transacted(Transacted),

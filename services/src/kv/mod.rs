@@ -28,7 +28,6 @@ pub use self::command::{Command, Delete, DeletePrefix, Name, Reply, Set};
 pub use self::expired::expired;
 pub use self::many::{GetMany, KeyValues, MAX_KEYS};
 pub use self::read::{Changed, Changes, Found, Page, Row, get, list};
-pub use self::transaction::explain;
 use crate::keys::{Key, Keys, Operation, run};
 use crate::{Listing, names};
 

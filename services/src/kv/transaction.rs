@@ -1,24 +1,9 @@
-//! The commands as transactions of the service `keys`. Servers log those until the service `kv` is finalized, and
-//! always show them to hooks.
+//! The commands as transactions of the service `keys`, which is how hooks see them.
 
-use quorate_service::Refusal;
-
-use super::command::{Command, Delete, Name, Reply};
-use crate::keys::by_kind::{self, FAILED_CONDITION};
-use crate::keys::{Condition, Key, Operation, Transaction, Value};
+use super::command::{Command, Delete, Name};
+use crate::keys::{Condition, Key, Operation, Transaction, by_kind};
 
 impl Command {
-    /// Whether [`Self::transaction`] does all that the command says.
-    #[doc(hidden)]
-    pub fn fits_transaction(&self) -> bool {
-        match self {
-            Self::Set(set) => set.if_revision.is_none() && !set.keep_ttl,
-            Self::Delete(delete) => delete.if_value.is_none() && delete.if_revision.is_none(),
-            Self::Get(_) => true,
-            Self::DeletePrefix(_) => false,
-        }
-    }
-
     /// A transaction with the writes of the command, which names each kind by itself. `None` if the command does
     /// not name its keys.
     #[doc(hidden)]
@@ -41,28 +26,4 @@ impl Command {
             Self::DeletePrefix(_) => return None,
         })
     }
-}
-
-impl Reply {
-    /// Turns the reply to a [`Command::transaction`] into that to the command. `None` for any other reply.
-    #[doc(hidden)]
-    pub fn translated(self) -> Option<Self> {
-        let Self::Transacted(transacted) = self else { return None };
-        // A write always concerns both kinds.
-        Some(match <[_; 1]>::try_from(transacted.results) {
-            Ok([read]) => {
-                Self::Read { value: read.value.map(Value::into_bytes), mod_revision: read.mod_revision }
-            }
-            Err(results) => Self::Written { changed: !results.is_empty(), mod_revision: None },
-        })
-    }
-}
-
-/// Turns the refusal of a command's transaction into that of the command.
-#[doc(hidden)]
-pub fn explain(refusal: Refusal) -> Refusal {
-    if !FAILED_CONDITION.contains(&&*refusal.code) {
-        return refusal;
-    }
-    Refusal::new("compare_failed", "the key is not as if_absent or if_value requires, so nothing was changed")
 }

@@ -186,31 +186,6 @@ fn in_version_6_evictable_keys_make_room_only_among_those_of_their_principal() {
 }
 
 #[test]
-fn the_check_of_finalize_counts_the_rate_of_keys_that_were_evicted() {
-    let mut shop = Shop::at_version_6();
-    shop.apply(shop.command("register", "set", &format!(r#"{{"text":"{}"}}"#, "x".repeat(25_000))));
-    let large =
-        vec![shop.command("quorate-keys", "transaction", r#"{"then":[{"get":{"register":"default"}}]}"#); 8];
-    let fits = |shop: &Shop| {
-        let reader = shop.replicas.reader();
-        let mut bytes = Default::default();
-        let mut after = None;
-        while let Some(last) = reader.count_former_keys(after.as_ref(), &mut bytes).unwrap() {
-            after = Some(last);
-        }
-        reader.exceeded_key_share(Some(Room::new(1 << 30, 20 << 20)), &bytes).unwrap().is_none()
-    };
-    for number in 0..100 {
-        shop.time += 1_000;
-        shop.apply(envelope::idempotent(&large, &[], &format!("\0{number}")));
-        assert!(number != 50 || fits(&shop), "no key was evicted yet");
-    }
-    assert!(!fits(&shop));
-    shop.tick_at(DAY / 2);
-    assert!(fits(&shop), "it was only a burst");
-}
-
-#[test]
 fn a_key_lasts_a_day_of_uptime_and_then_leaves_no_row() {
     let mut shop = Shop::new();
     let first = shop.sell("order", 1);

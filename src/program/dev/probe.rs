@@ -6,6 +6,8 @@ use quorate_api::cluster::ClusterStatus;
 use quorate_api::manager::ManagerStatus;
 use quorate_api::paths;
 use quorate_api::status::{OwnStatus, Role};
+use quorate_api::version::ClusterVersion;
+use quorate_machine::versions::OLDEST_SERVED;
 use quorate_policy::quorum::majority;
 use quorate_ports::client::{Client, Keys};
 use quorate_tls::Keyring;
@@ -121,6 +123,13 @@ impl Cluster {
 
     pub(super) async fn primary(&self) -> Option<Name> {
         primary_in(&self.status().await?)
+    }
+
+    /// Returns whether the primary reports a cluster version at which no server becomes ready.
+    pub(super) async fn awaits_finalize(&self) -> bool {
+        let Some(primary) = self.primary().await else { return false };
+        let status = self.get::<ClusterVersion>(primary, paths::cluster::VERSION).await;
+        status.is_some_and(|status| status.version < OLDEST_SERVED)
     }
 
     /// Returns whether these servers are ready and vote, and no change of the voters is half done.

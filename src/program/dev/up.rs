@@ -126,6 +126,16 @@ impl Cluster {
             self.set("mode", mode).await?;
         }
         self.start_servers(&new).await?;
+        // No server becomes ready then, and `finalize` needs them running.
+        if self.awaits_finalize().await {
+            if !up.bare {
+                self.launch(Name::Rm).await?;
+            }
+            note(
+                "This cluster's data is from an earlier release. It serves clients after `quorate cluster upgrade finalize`.",
+            );
+            return Ok(());
+        }
         // A manager would first watch the new servers for some seconds.
         if up.bare || is_new {
             for server in &servers {

@@ -19,7 +19,8 @@ pub(crate) async fn run() {
 
     step!("A directory of cluster version 1");
     let cluster = unpack(&pins.join("directory.tar.gz"), "data").await;
-    cluster.restart("S1").await;
+    cluster.start_server("S1");
+    cluster.wait_in_sync("S1").await;
     assert_eq!(cluster.cli("cluster version").await.json(), 1, "the start has raised the cluster version");
     refused("upgrade finalize", cluster.cli("backup schedule --every 1h --to backups").await);
     finalize_despite_kills(&cluster, "").await;
@@ -59,13 +60,17 @@ async fn upgraded_nodes(archive: &Path) {
         let login = format!("--servers https://127.0.0.7{n}:8001 --ca d1/ca.pem --token-file admin.token");
         cluster.soon(&format!("{line} {login}")).await.stdout
     };
-    for line in ["cluster version", "cluster upgrade finalize"] {
-        on(1, line).await;
-        for n in 1..=3 {
-            assert_eq!(on(n, "export --no-discover").await, keys);
-        }
+    for data in ["d1", "d2", "d3"] {
+        cluster.soon(&format!("cluster version --data {data}")).await;
+        cluster.cli(&format!("health --ready --data {data}")).await.fails(1, "503");
     }
-    ok!("each node has the recorded keys, before and after `finalize`");
+    // As with `kubectl exec`, the command has only the directory of one node.
+    cluster.soon("cluster upgrade finalize --data d2").await;
+    for n in 1..=3 {
+        cluster.soon(&format!("health --ready --data d{n}")).await;
+        assert_eq!(on(n, "export --no-discover").await, keys);
+    }
+    ok!("no node is ready before `finalize`, and after it each has the recorded keys");
 }
 
 /// Prepares a server whose directory is `data` in the archive.

@@ -63,8 +63,8 @@ enum Scenario {
     /// Upgrades a cluster under load, with kills, snapshots both ways and a downgrade.
     ///
     /// It upgrades RELEASE to this build. If both have the same cluster version, it upgrades to a test
-    /// build with higher versions. Otherwise, if RELEASE has --restore-from, both programs first restore
-    /// each other's backups, and share a backup location during an upgrade and a rollback.
+    /// build with higher versions. Otherwise it first upgrades a cluster that was not finalized. Then both
+    /// programs restore each other's backups, and share a backup location during an upgrade and a rollback.
     Upgrade {
         /// A program, or for the script a commit. By default QUORATE_BIN, or else the last release.
         #[arg(value_parser = existing)]

@@ -3,6 +3,7 @@
 mod locations;
 #[path = "../soak/history/site.rs"]
 mod site;
+mod unfinalized;
 
 use std::path::{Path, PathBuf};
 
@@ -20,6 +21,7 @@ pub(crate) async fn run(old: PathBuf) {
     let to_test_build = cluster_version(&old) >= cluster_version(&program());
     let new = if to_test_build { next_version() } else { program() };
     if !to_test_build {
+        unfinalized::run(&old).await;
         locations::run(&old).await;
     }
 

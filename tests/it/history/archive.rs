@@ -23,6 +23,13 @@ async fn hits(cluster: &Cluster, flags: &str) -> i64 {
 }
 
 pub(super) async fn restore(cluster: &Cluster, words: &[&str]) -> (Cluster, cli::Run) {
+    let (restored, run) = restore_old(cluster, words).await;
+    restored.wait_ready("S1").await;
+    (restored, run)
+}
+
+/// Like [`restore`], for data whose server may not be ready before `finalize`.
+pub(super) async fn restore_old(cluster: &Cluster, words: &[&str]) -> (Cluster, cli::Run) {
     let setup =
         Setup { secured: cluster.setup.secured, program: cluster.setup.program.clone(), ..Setup::bare(1) };
     let mut restored = Cluster::new(setup).await;
@@ -32,7 +39,8 @@ pub(super) async fn restore(cluster: &Cluster, words: &[&str]) -> (Cluster, cli:
     if restored.setup.secured {
         restored.use_keys_of("S1");
     }
-    restored.restart("S1").await;
+    restored.start_server("S1");
+    restored.wait_in_sync("S1").await;
     (restored, run)
 }
 
@@ -289,8 +297,9 @@ pub(super) async fn replays_to_the_same_hashes(recording: &str, program: Option<
     let compare = r#"grep -q as_of_ms keys.jsonl || edit='s/,"as_of_ms":[0-9]*//'
         quorate export --from backups | sed "${edit:-}" | cmp - keys.jsonl"#;
     sh(&cluster, compare).await.expect(0);
-    let (restored, run) = restore(&cluster, &[]).await;
+    let (restored, run) = restore_old(&cluster, &[]).await;
     run.says(std::fs::read_to_string(cluster.dir().join("state")).expect("a recorded state").trim());
+    restored.soon("cluster upgrade finalize").await;
     restored
 }
 
@@ -332,7 +341,7 @@ async fn a_schedule_without_keep_has_the_retention_of_the_previous_one() {
 
 #[tokio::test]
 async fn finalize_adds_no_archive_that_was_turned_off() {
-    let cluster = super::at_version_6().await;
+    let cluster = super::restore_recording("releases/v0.7.0.tar.gz").await;
     sh(&cluster, "quorate backup schedule --every 1h --to backups --continuous=false").await.expect(0);
     assert!(!sh(&cluster, "quorate cluster upgrade finalize").await.expect(0).stderr.contains("archived"));
     assert_eq!(cluster.cluster_status().await.unwrap().settings["backup-continuous"], "off");

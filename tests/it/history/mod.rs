@@ -3,7 +3,6 @@
 mod archive;
 mod copies;
 mod defects;
-mod jobs;
 mod mounts;
 pub(crate) mod pairs;
 mod recordings;
@@ -11,6 +10,7 @@ mod replays;
 mod requested;
 mod services;
 mod transfer;
+mod unfinalized;
 
 use quorate_harness::cli::{self, Run};
 use quorate_harness::{Cluster, Setup, ensure};
@@ -26,7 +26,7 @@ pub(crate) async fn sh(cluster: &Cluster, script: &str) -> Run {
 }
 
 /// Extracts a recording of `tests/it/pins/` into the cluster's directory.
-async fn unpack(cluster: &Cluster, file: &str) {
+pub(crate) async fn unpack(cluster: &Cluster, file: &str) {
     let pins = concat!(env!("CARGO_MANIFEST_DIR"), "/pins");
     sh(cluster, &format!("tar --no-same-owner -xzf '{pins}/{file}'")).await.expect(0);
 }
@@ -55,6 +55,7 @@ async fn write(cluster: &Cluster, words: &str) -> u64 {
     reply["revision"].as_u64().expect("a revision")
 }
 
+/// No server of it is ready before `finalize`.
 pub(crate) async fn at_version_6() -> Cluster {
     restore_recording("releases/v0.6.0.tar.gz").await
 }
@@ -63,5 +64,5 @@ pub(crate) async fn at_version_6() -> Cluster {
 async fn restore_recording(file: &str) -> Cluster {
     let recorded = Cluster::new(Setup { secured: true, ..Setup::bare(1) }).await;
     unpack(&recorded, file).await;
-    archive::restore(&recorded, &[]).await.0
+    archive::restore_old(&recorded, &[]).await.0
 }

@@ -4,7 +4,7 @@ use quorate_harness::http::{Http, Keys, Request};
 use quorate_harness::{Cluster, Setup, ensure};
 use serde_json::{Value, json};
 
-use super::{archive, at_version_6, begin_archive, until_archived, write};
+use super::{archive, begin_archive, restore_recording, until_archived, write};
 
 pub(crate) const ALLOW: &str = "--allow counter=write --allow register=write --allow jobs=write";
 
@@ -96,7 +96,7 @@ async fn create_token(cluster: &Cluster) -> String {
 
 #[tokio::test]
 async fn only_a_revocation_ends_schedules_and_idempotency_keys_and_it_says_so() {
-    let cluster = at_version_6().await;
+    let cluster = restore_recording("releases/v0.7.0.tar.gz").await;
     let mut app = App::new(&cluster).await;
     app.store().await;
     let update = format!("token update shop {ALLOW} --allow locks=write");

@@ -4,7 +4,7 @@ use std::fs;
 
 use quorate_harness::{Cluster, Setup};
 
-use super::archive::restore;
+use super::archive::restore_old;
 use super::sh;
 
 /// Each recorded moment is exported and restored as the release did, and its export can be imported.
@@ -25,7 +25,7 @@ async fn gives_the_recorded_keys(recording: &str, count: usize) {
     }
     let (first, last) = (&moments[0], &moments[count - 1]);
     for (flags, keys) in [(&["--at", first.0][..], &first.1), (&[], &last.1)] {
-        let (restored, _) = restore(&cluster, flags).await;
+        let (restored, _) = restore_old(&cluster, flags).await;
         restored.soon("cluster upgrade finalize").await;
         assert_eq!(&restored.cli("export").await.expect(0).stdout, keys, "{flags:?}");
     }

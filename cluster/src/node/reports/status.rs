@@ -8,7 +8,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::Settings;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
-use quorate_storage::state_machine::Summary;
+use quorate_storage::state_machine::{State, Summary};
 
 use crate::error::{Code, NodeError};
 use crate::message::{NodeStatus, OptionalPorts, Reply, Request};
@@ -63,7 +63,7 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// Returns whether it answers, has caught up and has a primary.
+    /// Returns whether it answers, and [is ready](Node::ready).
     pub fn ready(&self) -> bool {
         !self.fenced && self.status.as_ref().is_some_and(|status| status.ready)
     }
@@ -105,7 +105,7 @@ impl ClusterStatus {
 }
 
 impl Node {
-    /// Returns whether this server has caught up and has a primary.
+    /// Returns whether this server is in sync, and passes its [own check](Self::add_readiness_check).
     pub fn ready(&self) -> bool {
         self.check_ready().is_ok()
     }
@@ -115,6 +115,24 @@ impl Node {
     /// # Errors
     /// When it is not ready. The error has the reason.
     pub fn check_ready(&self) -> Result<(), NodeError> {
+        self.check_in_sync()?;
+        self.parts.server.readiness_check.get().map_or(Ok(()), |check| check(&self.parts.state))
+    }
+
+    /// Adds a condition to readiness, also as the other members see it. Only the first call counts.
+    pub fn add_readiness_check(
+        &self,
+        check: impl Fn(&State) -> Result<(), NodeError> + Send + Sync + 'static,
+    ) {
+        self.parts.server.readiness_check.get_or_init(|| Box::new(check));
+    }
+
+    /// Returns whether this server has caught up and has a primary. Unlike a ready one, it may refuse clients.
+    pub fn is_in_sync(&self) -> bool {
+        self.check_in_sync().is_ok()
+    }
+
+    fn check_in_sync(&self) -> Result<(), NodeError> {
         let core = &self.parts.core;
         let lifecycle = &self.parts.lifecycle;
         let admission = &self.parts.requests.admission;

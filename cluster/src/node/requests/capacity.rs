@@ -3,15 +3,13 @@
 //! Every server has the voters' reports, so a new primary knows the limits at once, and each server reports the
 //! same ones.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use futures_util::future::join_all;
 use quorate_machine::Reader;
 use quorate_machine::bounds::{Bounds, Room, is_nearly_full, memory_reserve};
 use quorate_machine::versions::VERSION_7;
-use quorate_policy::health::{HealthDecision, HealthReport};
+use quorate_policy::health::HealthDecision;
 use quorate_storage::data_size::DataSize;
 use quorate_storage::state_machine::State;
 
@@ -131,31 +129,6 @@ impl Node {
     /// When the state cannot be read.
     pub fn memory_use(&self) -> io::Result<MemoryUse> {
         self.parts.requests.capacity.usage()
-    }
-
-    /// Like [`Self::memory_use`], but asks all voters now. A server that has just started knows only its own memory.
-    ///
-    /// # Errors
-    /// When a voter does not answer, or the state cannot be read.
-    pub async fn surveyed_memory_use(&self) -> io::Result<MemoryUse> {
-        let quorum = self.parts.core.quorum();
-        let report_of = async |id| {
-            if id == self.node_id() {
-                return Ok((id, self.parts.peers.reports.own()));
-            }
-            let contact = self.parts.peers.reports.fetch(id).await;
-            let contact =
-                contact.ok_or_else(|| io::Error::other(format!("node {id} does not report its memory")));
-            contact.map(|contact| (id, contact.report))
-        };
-        let reports = join_all(quorum.voters().into_iter().copied().map(report_of)).await;
-        let reports: BTreeMap<_, _> = reports.into_iter().collect::<io::Result<_>>()?;
-        let capacity = Capacity {
-            state: self.state().clone(),
-            memory: quorum.reached(|id| reports.get(id)?.memory_limit).unwrap_or(0).into(),
-            is_tight: quorum.is_met(|id| reports.get(id).is_some_and(HealthReport::is_memory_tight)).into(),
-        };
-        capacity.usage()
     }
 }
 

@@ -68,8 +68,8 @@ async fn only_members_may_keep_a_quiet_connection_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_peer_of_release_0_6_0_or_later_gets_an_answer() {
-    for (build, is_answered) in [("0.5.0", false), ("0.6.0", true), ("0.10.0-dev", true)] {
+async fn only_a_peer_of_release_0_7_0_or_later_gets_an_answer() {
+    for (build, is_answered) in [("0.6.0", false), ("0.7.0", true), ("0.10.0-dev", true)] {
         let hello = Request::Hello(Hello { build: build.to_owned(), ..Hello::of(LOCAL.cluster) });
         let requests = [hello, QUICK].map(|it| request(LOCAL.cluster, codec::encode(&it)));
         assert_eq!(!exchange(&requests.concat()).await.0.is_empty(), is_answered, "{build}");

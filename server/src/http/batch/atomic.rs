@@ -15,7 +15,7 @@ use crate::access::User;
 use crate::http::copies::{self, Awaited};
 use crate::http::fences::Fences;
 use crate::http::gateway::{self, CommandHeaders};
-use crate::http::{Answer, App, idempotency, items, json, kv};
+use crate::http::{Answer, App, idempotency, items, json};
 use crate::metrics::SeriesId;
 use crate::pipeline::{Rejects, Replies, RequestError, reply_bytes};
 
@@ -62,7 +62,7 @@ pub(super) async fn run(
     *series = app.pipeline.metrics().requests.series_of_batch(services.iter().copied());
     let mut awaited = Awaited::begin(app, copies).await?;
     let replies = app.pipeline.run_atomic(caller, user, commands, &fences, key.as_ref()).await;
-    let Replies { results, is_replay } = replies.map_err(|error| with_cause(error, &names, &services))?;
+    let Replies { results, is_replay } = replies.map_err(|error| with_cause(error, &names))?;
     awaited.note(results.iter().flatten());
     let large = reply_bytes(results.iter().flatten()) > LARGE;
     let (node, items) = (app.node.clone(), services.into_iter().map(Ok).collect());
@@ -83,7 +83,7 @@ fn parse(node: &Node, headers: CommandHeaders, fences: Fences, body: &[u8]) -> R
         let service = encode_item(node, item, Some(index), &mut encoded);
         let service = service.map_err(|error| error.caused_by(name.clone()))?;
         batch.fences.unite(&item.fences)?;
-        batch.commands.push(gateway::command_of(node, headers, &[], service, encoded.into()));
+        batch.commands.push(gateway::command_of(headers, &[], service, encoded.into()));
         batch.services.push(service);
         batch.names.push(name);
     }
@@ -91,9 +91,9 @@ fn parse(node: &Node, headers: CommandHeaders, fences: Fences, body: &[u8]) -> R
 }
 
 /// Names the command that has caused an error, if one has.
-fn with_cause(error: RequestError, names: &[FailedCommand], services: &[&str]) -> ErrorResponse {
-    match error.item().and_then(|index| names.get(index).zip(services.get(index))) {
-        Some((name, service)) => ErrorResponse::from(kv::error(service, error)).caused_by(name.clone()),
+fn with_cause(error: RequestError, names: &[FailedCommand]) -> ErrorResponse {
+    match error.item().and_then(|index| names.get(index)) {
+        Some(name) => ErrorResponse::from(error).caused_by(name.clone()),
         None => error.into(),
     }
 }

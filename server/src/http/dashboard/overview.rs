@@ -47,8 +47,8 @@ pub(in crate::http) async fn overview(
     overview.writable = is_writable(&facts.cluster);
     overview.tolerated_failures = failures_tolerated(&app.node, &facts.cluster);
     overview.findings = facts.acute_findings(&app.node.health_causes_by_name());
-    // An empty replica reads as version 1 too, but it is not ready.
-    if app.node.ready()
+    // An empty replica reads as version 1 too, but it is not in sync.
+    if app.node.is_in_sync()
         && let Some(finding) = not_served(app.pipeline.read_state(|reader| Ok(reader.versions().cluster))?)
     {
         overview.writable = false;

@@ -9,10 +9,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quorate_api::problem::code;
-use quorate_api::service::{MAX_WAIT, NOT_FINALIZED};
+use quorate_api::service::MAX_WAIT;
 use quorate_cluster::node::{ReadLevel, ReadPoint};
 use quorate_machine::registry::from_params;
-use quorate_machine::versions::VERSION_7;
 use quorate_machine::{EventFilter, Reader};
 use quorate_ports::{Caller, ErrorResponse};
 use quorate_service::tables::Damage;
@@ -104,11 +103,6 @@ pub(in crate::http) async fn answer(
     let until = Instant::now() + MAX_WAIT.min(Duration::from_millis(params.wait_ms));
     let mut poll = Poll::new(app, caller, level, params)?;
     let point = app.pipeline.read_point(caller, level).await?;
-    if !poll.filter.topics.is_empty() && !app.pipeline.has_version(VERSION_7).await? {
-        let text =
-            "keys have no revisions yet, so nobody can wait for one; run `quorate cluster upgrade finalize`";
-        return Err(Refusal::new(NOT_FINALIZED, text).into());
-    }
     let is_last = Instant::now() >= until;
     let first = poll.read(point, is_last).await?;
     if is_last || first.has_news() {

@@ -16,7 +16,6 @@ use crate::redis::command::Command;
 use crate::redis::errors::{NOT_ONCE, lacks_primary, needs_other_server};
 use crate::redis::reads::{check_call, memory_of};
 use crate::redis::shared::Shared;
-use crate::redis::watches::Watches;
 use crate::redis::writes::Write;
 use crate::scripts::{Eval, Item};
 
@@ -77,7 +76,7 @@ impl Connection<'_> {
             Reply::from(error)
         } else {
             let result = {
-                let run = pin!(Self::run_bulk(self.port, &self.caller, call, &self.transaction.watches));
+                let run = pin!(Self::run_bulk(self.port, &self.caller, call));
                 self.wire.await_write(run).await?
             };
             self.note_outage(result).unwrap_or_else(Reply::from)
@@ -86,21 +85,16 @@ impl Connection<'_> {
         Ok(())
     }
 
-    async fn run_bulk(
-        port: &Shared,
-        caller: &Caller,
-        call: Call,
-        watches: &Watches,
-    ) -> Result<Reply, RequestError> {
+    async fn run_bulk(port: &Shared, caller: &Caller, call: Call) -> Result<Reply, RequestError> {
         check_call(&port.pipeline.identify(caller).await?, &call)?;
         match &call.action {
             Action::Read(Read::GetAll { keys }) => {
                 let state = port.reads.begin(caller).await?;
-                state.answer_in_steps(call.database, keys, watches, |keys| Read::GetAll { keys }).await
+                state.answer_in_steps(call.database, keys, |keys| Read::GetAll { keys }).await
             }
             Action::Read(Read::Exists { keys }) => {
                 let state = port.reads.begin(caller).await?;
-                state.answer_in_steps(call.database, keys, watches, |keys| Read::Exists { keys }).await
+                state.answer_in_steps(call.database, keys, |keys| Read::Exists { keys }).await
             }
             _ => Ok(Reply::Integer(port.writes.sweep(caller, vec![call]).await?.into_iter().sum())),
         }
@@ -185,13 +179,12 @@ impl Connection<'_> {
             }
         };
         for call in &calls {
-            let mut reply = state.answer(call, &self.transaction.watches).await.unwrap_or_else(Reply::from);
+            let mut reply = state.answer(call).await.unwrap_or_else(Reply::from);
             let bytes = memory_of(&reply);
             if !self.wire.try_make_room(bytes) {
                 drop(reply);
                 Box::pin(self.wire.make_room(bytes)).await?;
-                reply =
-                    Box::pin(state.answer(call, &self.transaction.watches)).await.unwrap_or_else(Reply::from);
+                reply = Box::pin(state.answer(call)).await.unwrap_or_else(Reply::from);
             }
             self.answer_job(&mut batch, &reply);
             // The wait for the client must not keep a second copy.

@@ -176,13 +176,6 @@ async fn create(client: &Client, to: &str, stale: bool, own: Option<String>) -> 
             line(&backup.location)
         )));
     }
-    // A server of release 0.6.0 does not refuse this itself.
-    if !current && !stale {
-        return Err(CliError::failed(format!(
-            "{server} has written {}, but has no majority, so the backup may lack acknowledged writes",
-            line(&backup.location)
-        )));
-    }
     let mut note = format!(
         "written and verified by {server}: revision {}, {} bytes",
         backup.manifest.revision, backup.bytes

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
-use quorate_api::problem::code;
 use quorate_api::status::Role;
 use quorate_client::{Client, Error, MembershipChange};
 use quorate_machine::secrets::redact;
@@ -208,13 +207,7 @@ async fn take(client: &Client, step: Step, status: &DetailedStatus) -> Result<()
         Step::Promote(name) => change(MembershipChange::Promote, name).await,
         Step::Demote(name) => change(MembershipChange::Demote, name).await,
         Step::Replace { old, by } => client.replace_voter(&old, by, seen).await.map(drop),
-        Step::Retire(name) => match client.retire_server(&name, seen).await {
-            // Release 0.6.0 does not know the operation. While it runs, no removal is final.
-            Err(error) if error.code() == Some(code::BAD_REQUEST) => {
-                change(MembershipChange::Remove, name).await
-            }
-            retired => retired.map(drop),
-        },
+        Step::Retire(name) => client.retire_server(&name, seen).await.map(drop),
         Step::Wait(_) | Step::Refuse(_) | Step::Done => Ok(()),
     }
 }

@@ -44,6 +44,15 @@ impl Cluster {
         self.until(&format!("{name} is ready"), async || self.http.ok(&url).await).await;
     }
 
+    /// Waits until the server is ready, or until only `finalize` keeps it from that.
+    pub async fn wait_in_sync(&self, name: &str) {
+        let probe = async || match self.own_status(name).await?.reason {
+            Some(reason) if !reason.starts_with("the cluster version is") => Err(reason),
+            _ => Ok(()),
+        };
+        self.until(&format!("{name} is in sync"), probe).await;
+    }
+
     pub async fn wait_all_ready(&self) {
         for name in self.running() {
             self.wait_ready(&name).await;

@@ -89,7 +89,6 @@ class Quorate(AbstractDCS):
         # It stays with its first cluster. A member that moved to a restored one by itself could become a second leader.
         self._client = quorate.Client(**{name: config[name] for name in _SETTINGS & config.keys()})
         self._ttl = int(config.get("ttl") or 30)
-        self._has_revisions = False
         self._watcher: threading.Thread | None = None
         self.set_retry_timeout(config.get("retry_timeout") or 10)
 
@@ -113,10 +112,6 @@ class Quorate(AbstractDCS):
             return loader(path)
 
     def _read(self, path: str) -> Keys:
-        if not self._has_revisions:
-            # Before cluster version 7, this is refused, and names `finalize`. Patroni must not begin to write then.
-            self._kv.wait(self.leader_path, after=0, timeout=0)
-            self._has_revisions = True
         keys = {}
         for row in self._kv.rows(path):
             assert row.mod_revision is not None

@@ -271,9 +271,6 @@ class _WithoutResult(dict[str, Any]):
 
 def guard_result(job: JobsResult) -> JobsResult:
     """Makes reading `result` fail if it was not stored."""
-    # A server of release 0.6.0 returns the placeholder itself.
-    if (stored := job["result"]) and is_placeholder(stored):
-        job["result_error"] = stored.removeprefix(_PLACEHOLDER)
     if "result_error" not in job:
         return job
     return cast(JobsResult, _WithoutResult({key: value for key, value in job.items() if key != "result"}))

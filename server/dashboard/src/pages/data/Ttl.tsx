@@ -33,10 +33,10 @@ export function useExpiries(keys: Key[] = []) {
 export function Ttl({ reading }: { reading: Reading | undefined }) {
     const now = useNow();
     if (!reading) return null;
-    const { ttl_ms, lease, mod_revision, at, age_ms } = reading;
+    const { ttl_ms, lease, at, age_ms } = reading;
     if (ttl_ms === undefined) return <span class="muted">none</span>;
-    // A stale answer means an outage. That stops leases, and before `finalize` also TTLs.
-    const isStopped = age_ms !== undefined && (lease !== undefined || mod_revision === undefined);
+    // A stale answer means an outage. That stops leases, but not TTLs.
+    const isStopped = age_ms !== undefined && lease !== undefined;
     const left = isStopped ? ttl_ms : ttl_ms - (age_ms ?? 0) - (now - at);
     return (
         <>

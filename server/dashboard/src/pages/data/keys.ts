@@ -1,5 +1,5 @@
-// The requests for keys. The service `kv` needs the permissions for both kinds, and has revisions only
-// after `finalize`. A transaction on one kind does the rest.
+// The requests for keys. The service `kv` needs the permissions for both kinds. A transaction on one
+// kind does the rest.
 
 import type { Fields, Int } from "quorate";
 
@@ -66,17 +66,15 @@ export function setKey(kind: Kind, seen: Key, value: Value, ttl: number | "keep"
     const isNew = seen.value === undefined;
     const write = (expiry: Fields) => {
         if (kind !== "key") return transaction(kind, seen, [{ set: { [kind]: name, value, ...expiry } }]);
-        const unchanged =
-            mod_revision === undefined ? { if_value: seen.value } : { if_revision: mod_revision };
         return request(KV, "set", {
             key: name,
             value,
             ...expiry,
-            ...(isNew ? { if_absent: true } : unchanged),
+            ...(isNew ? { if_absent: true } : { if_revision: mod_revision }),
         });
     };
     if (ttl !== "keep" || isNew) return write({ ttl_ms: ttl === "keep" ? undefined : ttl });
-    if (kind === "key" && mod_revision !== undefined) return write({ keep_ttl: true });
+    if (kind === "key") return write({ keep_ttl: true });
     // Without `keep_ttl`, the write repeats the expiry that the key has just before it.
     const repeat = ({ lease, ttl_ms }: Key) => write(lease === undefined ? { ttl_ms } : { lease });
     return { args: repeat(seen).args, run: async () => repeat(await readKey(kind, name)).run() };
@@ -84,7 +82,7 @@ export function setKey(kind: Kind, seen: Key, value: Value, ttl: number | "keep"
 
 /** Like `setKey`, for a value that the user has not edited. A `set` could change its kind. */
 export function setExpiry(kind: Kind, seen: Key, ttl: number | "keep" | undefined): Write {
-    const key = selector(kind, seen);
+    const key = { [kind]: seen.name };
     if (ttl === "keep") return transaction(kind, seen, [{ get: key }]);
     return transaction(kind, seen, [
         ttl === undefined ? { persist: key } : { expire: { ...key, ttl_ms: ttl } },
@@ -94,31 +92,20 @@ export function setExpiry(kind: Kind, seen: Key, ttl: number | "keep" | undefine
 /** Deletes the key if it is still as `seen`. */
 export function deleteKey(kind: Kind, seen: Key): Write {
     const { name, mod_revision } = seen;
-    if (kind === "key" && mod_revision !== undefined) {
+    if (kind === "key") {
         const args = ["kv", "del", "--if-revision", String(mod_revision), "--", name];
         return { ...request(KV, "delete", { key: name, if_revision: mod_revision }), args };
     }
-    const deletes = (kind === "key" ? ["register", "counter"] : [kind]).map((each) => ({
-        delete: { [each]: name },
-    }));
-    return transaction(kind, seen, deletes);
+    return transaction(kind, seen, [{ delete: { [kind]: name } }]);
 }
 
-/** Names the key in a transaction. Without revisions, those do not know the kind `key` either. */
-function selector(kind: Kind, { name, value, mod_revision }: Key): Fields {
-    return { [kind === "key" && mod_revision === undefined ? kindOf(value) : kind]: name };
-}
-
-function transaction(kind: Kind, seen: Key, then: Fields[]): Write {
-    const { name, value, mod_revision } = seen;
-    const key = selector(kind, seen);
+function transaction(kind: Kind, { name, value, mod_revision }: Key, then: Fields[]): Write {
+    const key = { [kind]: name };
     let conditions: Fields[];
     if (value === undefined) conditions = [{ absent: key }];
     else if (mod_revision !== undefined) conditions = [{ mod_revision: { ...key, value: mod_revision } }];
     // An absent counter equals 0.
     else conditions = [{ exists: key }, { equal: { ...key, value } }];
-    // A new counter would hide the register.
-    if (kind === "key" && "register" in key) conditions.push({ absent: { counter: name } });
     return request(KEYS, "transaction", { if: conditions, then });
 }
 

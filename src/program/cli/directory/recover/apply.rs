@@ -260,7 +260,8 @@ async fn drill(dir: &Path, copies: &[PathBuf], registry: &Registry) -> Result<()
     };
     let server = started.await.map_err(CliError::failed)?;
     let ready = timeout(DRILL_LIMIT, async {
-        while !server.is_ready() {
+        // Old data is not ready until `finalize`, which follows the recovery.
+        while !server.node().is_in_sync() {
             sleep(Duration::from_millis(50)).await;
         }
     });

@@ -1,6 +1,5 @@
 //! Cancels or retries all jobs of a queue.
 
-use quorate_api::problem::code;
 use quorate_client::{BatchResult, Client, Error, JobList, Reply, WINDOW};
 use serde_json::json;
 
@@ -60,7 +59,7 @@ async fn cancel_all(client: &Client, selection: &Selection, then: &str) -> Resul
         if !jobs.is_empty() {
             let done = match selection.state {
                 Some(_) => change_if_unchanged(client, Verb::Cancel, &jobs).await,
-                None => change(client, Verb::Cancel, &jobs).await,
+                None => cancel_in_any_state(client, &jobs).await,
             };
             let done = done.map_err(|error| broken_off(error, cancelled))?;
             if (cancelled + done) / REMARK_EVERY > cancelled / REMARK_EVERY {
@@ -99,23 +98,12 @@ async fn change_if_unchanged(client: &Client, verb: Verb, jobs: &[JobRow]) -> Re
         Verb::Cancel => queues::Command::Cancel,
         Verb::Retry => queues::Command::Retry,
     }));
-    match client.service::<Queues>().batch(&commands).await.and_then(count_applied) {
-        // A server of release 0.6.0 lacks these commands, and a newer one refuses them until `finalize`.
-        Err(Error::Refused(refused))
-            if matches!(refused.status, 400 | 404) || refused.code == code::UNKNOWN_SERVICE =>
-        {
-            change(client, verb, jobs).await
-        }
-        counted => counted,
-    }
+    client.service::<Queues>().batch(&commands).await.and_then(count_applied)
 }
 
-/// Cancels or retries jobs in any state that allows it. Returns their number.
-async fn change(client: &Client, verb: Verb, jobs: &[JobRow]) -> Result<u64, Error> {
-    let commands = Vec::from_iter(jobs.iter().map(|job| match verb {
-        Verb::Cancel => Command::Cancel { id: job.id },
-        Verb::Retry => Command::Retry { id: job.id },
-    }));
+/// Cancels the jobs whose state allows it. Returns their number.
+async fn cancel_in_any_state(client: &Client, jobs: &[JobRow]) -> Result<u64, Error> {
+    let commands = Vec::from_iter(jobs.iter().map(|job| Command::Cancel { id: job.id }));
     client.service::<Jobs>().batch(&commands).await.and_then(count_applied)
 }
 
