@@ -422,8 +422,8 @@ fn no_return_is_offered_to_a_cluster_that_serves_no_clients() {
     let upgraded_from = |version| {
         text(|facts| (facts.version.version, facts.version.pending) = (version, vec!["more".to_owned()]))
     };
-    assert!(upgraded_from(5).contains("serves no clients") && !upgraded_from(5).contains("return"));
-    assert!(upgraded_from(6).contains("you can return"));
+    assert!(upgraded_from(6).contains("serves no clients") && !upgraded_from(6).contains("return"));
+    assert!(upgraded_from(7).contains("you can return"));
 }
 
 #[test]
