@@ -190,5 +190,5 @@ pub(crate) async fn recover(
     }
     checkpoints.compare_at_start().await;
     lifecycle.recover();
-    tracing::info!("caught up with the cluster, ready to serve");
+    tracing::info!("caught up with the cluster");
 }
