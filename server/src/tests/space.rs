@@ -11,7 +11,10 @@ impl Secured {
     ) -> Self {
         let Self { server, http, dir } = self;
         server.shutdown(PATIENCE).await.unwrap();
-        let server = start_ready(configure(builder("S1", &dir)).disk_reserve(1 << 60)).await;
+        let bound = configure(builder("S1", &dir)).disk_reserve(1 << 60).bind().await.unwrap();
+        let server = bound.start().await.unwrap();
+        // A server with old data is not ready before `finalize`.
+        until("the server leads", async || server.node().is_in_sync()).await;
         Self { server, http, dir }
     }
 }

@@ -60,14 +60,20 @@ async fn upgraded_nodes(archive: &Path) {
         let login = format!("--servers https://127.0.0.7{n}:8001 --ca d1/ca.pem --token-file admin.token");
         cluster.soon(&format!("{line} {login}")).await.stdout
     };
-    for data in ["d1", "d2", "d3"] {
-        cluster.soon(&format!("cluster version --data {data}")).await;
-        cluster.cli(&format!("health --ready --data {data}")).await.fails(1, "503");
-    }
-    // As with `kubectl exec`, the command has only the directory of one node.
-    cluster.soon("cluster upgrade finalize --data d2").await;
+    // As with `kubectl exec`, a command has no login, but only the directory of one node.
+    let dir = cluster.dir().display();
+    let exec = async |n: u8, line: &str| sh(&format!("quorate {line} --data '{dir}/d{n}'")).await;
     for n in 1..=3 {
-        cluster.soon(&format!("health --ready --data d{n}")).await;
+        let awaits_finalize = async || {
+            let status = exec(n, "cluster status").await.ok()?;
+            ensure(status.text().contains("upgrade finalize"), status)
+        };
+        cluster.until("the node waits for `finalize`", awaits_finalize).await;
+        exec(n, "health --ready").await.fails(1, "503");
+    }
+    cluster.until("the upgrade is finalized", async || exec(2, "cluster upgrade finalize").await.ok()).await;
+    for n in 1..=3 {
+        cluster.until("the node is ready", async || exec(n, "health --ready").await.ok()).await;
         assert_eq!(on(n, "export --no-discover").await, keys);
     }
     ok!("no node is ready before `finalize`, and after it each has the recorded keys");
