@@ -217,8 +217,8 @@ kinds! {
 
     pub const NOT_SERVED: Kind = Kind {
         severity: Severity::Error,
-        cause: "The cluster's version is older than that of release 0.7.0, so servers with the new program are not ready, \
-                and serve no clients.",
+        cause: "The cluster's version is older than that of release 0.7.0, so a server with the new program is not \
+                ready, and serves no clients.",
         fix: "If other servers still run the old program, roll the upgraded ones back, and upgrade again afterwards. \
               Start all servers, or remove those that are lost. Then run `quorate cluster upgrade finalize`",
         ..NOT_FINALIZED
