@@ -3,12 +3,17 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use rustix::io::Errno;
 
-use crate::fs::{File, FileSystem, Open, Os};
+use crate::fs::{File, FileSystem, Open};
+
+/// Maximum number of syncs that [`sync_each`] runs at once. Each one needs a thread and a descriptor.
+const CONCURRENT_SYNCS: usize = 16;
 
 /// Writes `content` to `path` atomically and durably: temporary file, fsync, rename, fsync of the
 /// directory.
@@ -78,12 +83,13 @@ pub(crate) fn remedy(path: &Path, error: &io::Error) -> String {
 /// # Errors
 /// I/O errors.
 pub fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    match path.parent() {
-        // A relative path with a single component.
-        Some(parent) if parent.as_os_str().is_empty() => sync_dir(fs, Path::new(".")),
-        Some(parent) => sync_dir(fs, parent),
-        None => Ok(()),
-    }
+    parent_of(path).map_or(Ok(()), |parent| sync_dir(fs, parent))
+}
+
+/// The directory that contains `path`; `None` for the root.
+pub fn parent_of(path: &Path) -> Option<&Path> {
+    // The parent of a relative path with a single component is empty.
+    path.parent().map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent })
 }
 
 /// Syncs a directory.
@@ -106,28 +112,72 @@ pub(crate) fn point(fs: &dyn FileSystem, link: &Path, target: &str) -> io::Resul
     sync_parent(fs, link)
 }
 
-/// Syncs the real directory `dir`, and all files and directories in it.
-pub(crate) fn sync_tree(dir: &Path) -> io::Result<()> {
+/// Calls `sync` for all `items` concurrently, so that a slow disk costs the time of one sync. A crash can
+/// leave any of them undone, so none may depend on another. A simulated disk gets them in order.
+pub(crate) fn sync_each<T: Sync>(
+    fs: &dyn FileSystem,
+    items: &[T],
+    sync: impl Fn(&T) -> io::Result<()> + Sync,
+) -> io::Result<()> {
+    if fs.is_simulated() {
+        return items.iter().try_for_each(sync);
+    }
+    let next = AtomicUsize::new(0);
+    let take = || items.get(next.fetch_add(1, Ordering::Relaxed));
+    let work = || std::iter::from_fn(take).try_for_each(&sync);
+    thread::scope(|scope| {
+        // If a thread cannot start, the others do its share.
+        let spawn = |_| thread::Builder::new().name("sync".to_owned()).spawn_scoped(scope, work).ok();
+        let helpers = Vec::from_iter((1..items.len().min(CONCURRENT_SYNCS)).map_while(spawn));
+        let mut result = work();
+        for helper in helpers {
+            result = result.and(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+        result
+    })
+}
+
+/// Syncs files and directories concurrently, in any order.
+///
+/// # Errors
+/// I/O errors.
+pub fn sync_paths<P: AsRef<Path> + Sync>(fs: &dyn FileSystem, paths: &[P]) -> io::Result<()> {
+    sync_each(fs, paths, |path| fs.open(path.as_ref(), Open::READ)?.sync_all())
+}
+
+/// Syncs an open `file` and its directory `dir` concurrently.
+pub(crate) fn sync_with_dir(fs: &dyn FileSystem, file: &dyn File, dir: &Path) -> io::Result<()> {
+    sync_each(fs, &[file, &*fs.open(dir, Open::READ)?], |file| file.sync_all())
+}
+
+/// Lists the real directory `dir`, and all files and directories in it.
+pub(crate) fn list_tree(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            sync_tree(&entry.path())?;
+            paths.extend(list_tree(&entry.path())?);
         } else {
-            std::fs::File::open(entry.path())?.sync_all()?;
+            paths.push(entry.path());
         }
     }
-    sync_dir(&Os, dir)
+    paths.push(dir.to_owned());
+    Ok(paths)
 }
 
 /// Syncs `dir` and the files in it, but not its subdirectories. Skips files of other users.
 pub(crate) fn sync_files(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
-    for name in fs.file_names(dir)? {
-        match fs.open(&dir.join(name?), Open::READ) {
-            Err(e) if matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound) => {}
-            file => file?.sync_all()?,
+    let mut paths = fs.file_names(dir)?.map(|name| Ok(dir.join(name?))).collect::<io::Result<Vec<_>>>()?;
+    paths.push(dir.to_owned());
+    sync_each(fs, &paths, |path| match fs.open(path, Open::READ) {
+        Err(e)
+            if path != dir
+                && matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound) =>
+        {
+            Ok(())
         }
-    }
-    sync_dir(fs, dir)
+        file => file?.sync_all(),
+    })
 }
 
 /// Truncates all files in the real directory `dir` to length 0.
@@ -161,7 +211,7 @@ pub(crate) fn when_unlocked<R>(mut open: impl FnMut() -> io::Result<R>) -> io::R
     const PAUSE: Duration = Duration::from_millis(10);
     for _ in 1..ATTEMPTS {
         match open() {
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(PAUSE),
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => thread::sleep(PAUSE),
             opened => return opened,
         }
     }
@@ -243,5 +293,38 @@ pub fn tree_size(fs: &dyn FileSystem, path: &Path) -> io::Result<TreeSize> {
         Ok(found) => Ok(TreeSize { len: found.len, allocated: found.allocated }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(TreeSize::default()),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::{Condvar, Mutex};
+
+    use super::*;
+    use crate::fs::Os;
+
+    #[test]
+    fn syncs_overlap() {
+        let begun = Mutex::new(0);
+        let changed = Condvar::new();
+        let wait_for_the_others = |(): &()| {
+            let mut begun = begun.lock();
+            *begun += 1;
+            changed.notify_all();
+            let waited =
+                changed.wait_while_for(&mut begun, |n| *n < CONCURRENT_SYNCS, Duration::from_secs(60));
+            if waited.timed_out() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+        };
+        sync_each(&Os, &[(); 3 * CONCURRENT_SYNCS], wait_for_the_others).unwrap();
+        assert_eq!(*begun.lock(), 3 * CONCURRENT_SYNCS);
+    }
+
+    #[test]
+    fn any_failed_sync_fails_all() {
+        let items = Vec::from_iter(0..2 * CONCURRENT_SYNCS);
+        for failing in &items {
+            let sync = |item: &usize| if item == failing { Err(Errno::IO.into()) } else { Ok(()) };
+            assert!(sync_each(&Os, &items, sync).is_err_and(|error| is_unreadable(&error)), "{failing}");
+        }
     }
 }

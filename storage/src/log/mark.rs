@@ -71,8 +71,7 @@ impl MarkFile {
         for _ in 0..SLOTS {
             begun.write(mark)?;
         }
-        begun.file.sync_all()?;
-        files::sync_dir(fs, dir)?;
+        files::sync_with_dir(fs, &*begun.file, dir)?;
         Ok(begun)
     }
 

@@ -13,7 +13,7 @@ use super::error::{DiskError, io_at};
 use crate::files;
 use crate::fs::{FileSystem, Open};
 use crate::identity::Identity;
-use crate::log::{LogMark, LogOptions};
+use crate::log::{DeltaLog, LogMark, LogOptions};
 use crate::medium::Medium;
 use crate::raft_types::{Deltas, Entry, NodeId, NodeInfo, Payload, log_id};
 use crate::store::Store;
@@ -63,14 +63,36 @@ pub async fn create_on(
     identity: &Identity,
     founding: Option<Founding>,
 ) -> Result<(), DiskError> {
-    drop(begin(medium, dir)?);
-    write_first_entries(medium, dir, identity, founding).await.map_err(io_at(&dir.join("log")))?;
-    complete(&*medium.fs, dir, identity)
+    on_disk(medium, dir, |medium, dir| mark_incomplete(&*medium.fs, dir)).await?;
+    // Neither depends on the other, and each needs several syncs in a row. Both end before an error is returned.
+    let (tables, log) = tokio::join!(
+        biased;
+        on_disk(medium, dir, |medium, dir| create_tables(medium, dir).map(drop)),
+        write_first_entries(medium, dir, identity, founding),
+    );
+    tables.and(log)?;
+    let identity = identity.clone();
+    on_disk(medium, dir, move |medium, dir| complete(&*medium.fs, dir, &identity)).await
+}
+
+/// Runs `work` on another thread, so that the server answers its peers while a slow disk syncs.
+async fn on_disk<R: Send + 'static>(
+    medium: &Medium,
+    dir: &Path,
+    work: impl FnOnce(&Medium, &Path) -> Result<R, DiskError> + Send + 'static,
+) -> Result<R, DiskError> {
+    let own_medium = medium.clone();
+    let own_dir = dir.to_owned();
+    medium.blocking.run(move || work(&own_medium, &own_dir)).await.map_err(io_at(dir))?
 }
 
 /// Creates a directory with empty tables. Until [`complete`], the next start removes its files.
 pub(crate) fn begin(medium: &Medium, dir: &Path) -> Result<Box<dyn Store>, DiskError> {
-    let fs = &*medium.fs;
+    mark_incomplete(&*medium.fs, dir)?;
+    create_tables(medium, dir)
+}
+
+fn mark_incomplete(fs: &dyn FileSystem, dir: &Path) -> Result<(), DiskError> {
     if !fs.exists(dir).map_err(io_at(dir))? {
         fs.create_dirs(dir, 0o700).map_err(io_at(dir))?;
     }
@@ -81,16 +103,18 @@ pub(crate) fn begin(medium: &Medium, dir: &Path) -> Result<Box<dyn Store>, DiskE
     }
     // The files contain data of clients, such as chats.
     fs.make_private(dir).map_err(io_at(dir))?;
-    files::sync_parent(fs, dir).map_err(io_at(dir))?;
     // Written in place: only its existence matters, and it must exist before any other file.
     let marker = dir.join(INCOMPLETE);
-    fs.open(&marker, Open::REPLACE).and_then(|file| file.sync_all()).map_err(io_at(&marker))?;
-    files::sync_dir(fs, dir).map_err(io_at(dir))?;
+    fs.open(&marker, Open::REPLACE).map_err(io_at(&marker))?;
+    let created = Vec::from_iter(files::parent_of(dir).into_iter().chain([&marker, dir]));
+    files::sync_paths(fs, &created).map_err(io_at(dir))
+}
 
+fn create_tables(medium: &Medium, dir: &Path) -> Result<Box<dyn Store>, DiskError> {
     let state = dir.join("state-1");
     let store = medium.open_store(&state).map_err(io_at(&state))?;
     store.sync().map_err(io_at(&state))?;
-    files::point(fs, &dir.join("state"), "state-1").map_err(io_at(&dir.join("state")))?;
+    files::point(&*medium.fs, &dir.join("state"), "state-1").map_err(io_at(&dir.join("state")))?;
 
     Ok(store)
 }
@@ -111,8 +135,19 @@ async fn write_first_entries(
     dir: &Path,
     identity: &Identity,
     founding: Option<Founding>,
+) -> Result<(), DiskError> {
+    let open = |medium: &Medium, dir: &Path| {
+        medium.open_log(dir, &LogOptions::default(), &LogMark::default()).map_err(io_at(&dir.join("log")))
+    };
+    let (log, _) = on_disk(medium, dir, open).await?;
+    append_first_entries(log, identity, founding).await.map_err(io_at(&dir.join("log")))
+}
+
+async fn append_first_entries(
+    mut log: DeltaLog,
+    identity: &Identity,
+    founding: Option<Founding>,
 ) -> io::Result<()> {
-    let (mut log, _) = medium.open_log(dir, &LogOptions::default(), &LogMark::default())?;
     if let Some(founding) = founding {
         let membership = founding.membership(identity.node_id)?;
         let commands = founding.commands;

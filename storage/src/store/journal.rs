@@ -14,8 +14,8 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::flipped_bit;
 use super::frames::{self, Pages};
+use super::{flipped_bit, slabs};
 use crate::files;
 use crate::fs::Os;
 
@@ -25,7 +25,7 @@ const DIR: &str = "metadata";
 
 /// The end of the journal after the last flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Position {
+pub(super) struct Position {
     /// The number of the newest log.
     log: u64,
     /// The length of that log in bytes.
@@ -33,6 +33,12 @@ struct Position {
 }
 
 impl Position {
+    /// The present end of the journal of the store in `dir`, and the path of its newest log.
+    fn find(dir: &Path) -> io::Result<(Self, PathBuf)> {
+        let (log, file) = newest_log(dir)?;
+        Ok((Self { log, bytes: file.metadata()?.len() }, file))
+    }
+
     fn encode(self) -> Vec<u8> {
         let mut out = [self.log.to_le_bytes(), self.bytes.to_le_bytes()].concat();
         out.extend_from_slice(&crc32fast::hash(&out).to_le_bytes());
@@ -47,20 +53,44 @@ impl Position {
     }
 }
 
-/// Records the end of the journal of the store in `dir`. Nobody may write to the store meanwhile.
+/// Makes all files of the store that sled has just opened in `dir` durable, and records the end of its journal.
 ///
 /// # Errors
 /// I/O errors.
-pub(super) fn record(dir: &Path) -> io::Result<()> {
-    let (log, file) = newest_log(dir)?;
-    let position = Position { log, bytes: file.metadata()?.len() };
+pub(super) fn begin(dir: &Path) -> io::Result<Position> {
+    let (position, _) = Position::find(dir)?;
+    let temp = dir.join(FILE).with_extension("tmp");
+    std::fs::write(&temp, position.encode())?;
+    // sled does not sync the settings file of a new store. A power cut could leave that file empty, and the
+    // store would not open again. After a copy, no file may be on disk yet.
+    let mut unsynced = Vec::new();
+    for path in files::list_tree(dir)? {
+        if !slabs::is_empty_slab(dir, &path)? {
+            unsynced.push(path);
+        }
+    }
+    files::sync_paths(&Os, &unsynced)?;
+    std::fs::rename(&temp, dir.join(FILE))?;
+    files::sync_dir(&Os, dir).map(|()| position)
+}
+
+/// Records the end of the journal of the store in `dir`, unless that is still the `recorded` one. Nobody may
+/// write to the store meanwhile.
+///
+/// # Errors
+/// I/O errors.
+pub(super) fn record(dir: &Path, recorded: Position) -> io::Result<Position> {
+    let (position, file) = Position::find(dir)?;
+    if position == recorded {
+        return Ok(position);
+    }
     if position.bytes == 0 {
         // sled syncs a new log and its name only with the first frame. A power cut must not remove
         // a log that the position names.
         File::open(&file)?.sync_all()?;
         files::sync_parent(&Os, &file)?;
     }
-    files::write_atomically(&Os, &dir.join(FILE), &position.encode())
+    files::write_atomically(&Os, &dir.join(FILE), &position.encode()).map(|()| position)
 }
 
 /// Reads the newest log into the page cache, because the next flush may make sled merge it into a
@@ -142,7 +172,7 @@ pub(super) fn correct(dir: &Path) -> io::Result<bool> {
 
 /// Makes the journal of the closed store in `dir` durable. A killed process may not have done that.
 pub(super) fn sync(dir: &Path) -> io::Result<()> {
-    files::sync_tree(&dir.join(DIR))
+    files::sync_paths(&Os, &files::list_tree(&dir.join(DIR))?)
 }
 
 /// The pages of the store in `dir`.
@@ -206,6 +236,9 @@ impl Journal {
     /// Leaves sled one snapshot and an empty log. Without that log, sled would write the snapshot
     /// again under the same name, and then remove it as the old one.
     fn merge(mut self, dir: &Path) -> io::Result<()> {
+        if self.is_merged()? {
+            return Ok(());
+        }
         let mut number = self.snapshot.as_ref().map_or(0, |(number, _)| *number);
         if let Some((&last, _)) = self.logs.last_key_value() {
             let merged = self.pages()?.snapshot()?;
@@ -216,10 +249,17 @@ impl Journal {
             // The process that renamed the snapshot may not have synced its name.
             files::sync_dir(&Os, &dir.join(DIR))?;
         }
-        let log = dir.join(DIR).join(format!("log_{:016x}", number + 1));
-        File::create(&log)?.sync_all()?;
-        files::sync_parent(&Os, &log)?;
+        // This needs no sync. If a power cut removes the log, the next start creates it again.
+        File::create(dir.join(DIR).join(format!("log_{:016x}", number + 1)))?;
         self.stale.iter().try_for_each(std::fs::remove_file)
+    }
+
+    /// Whether no flush has changed the store since it was last opened.
+    fn is_merged(&self) -> io::Result<bool> {
+        match Vec::from_iter(self.logs.values())[..] {
+            [log] if self.stale.is_empty() => Ok(log.metadata()?.len() == 0),
+            _ => Ok(false),
+        }
     }
 
     fn check(&self, position: Position) -> io::Result<()> {

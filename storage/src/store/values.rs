@@ -111,8 +111,7 @@ impl ValueFile {
     pub(super) fn create(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        file.sync_all()?;
-        files::sync_dir(&Os, dir)?;
+        files::sync_with_dir(&Os, &file, dir)?;
         Ok(Self { path, file })
     }
 

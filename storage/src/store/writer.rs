@@ -20,7 +20,6 @@ use super::reads::Reads;
 use super::slabs::{self, Slab};
 use super::values::{ValueFile, ValueWriter};
 use super::{Change, Db, FlushMeta, META_ROW, journal, pacing, writes};
-use crate::files;
 use crate::fs::free_bytes;
 
 /// sled frees replaced pages only after the handle that flushed is dropped, and this many more
@@ -39,6 +38,8 @@ pub(super) struct Writer {
     values: Option<ValueWriter>,
     compaction: Compaction,
     packing: Packing,
+    /// The end of the journal, as its file on disk has it.
+    recorded: journal::Position,
     /// The length of the file of values when the store was opened.
     first_length: u64,
     has_unsynced: bool,
@@ -52,10 +53,7 @@ impl Writer {
         let db = ManuallyDrop::new(db);
         let first_length =
             ValueFile::open(dir)?.map_or(Ok(0), |found| file.get_or_init(|| found).length())?;
-        // sled does not sync the settings file of a new store. A power cut could leave the file
-        // empty, and the store would not open again.
-        files::sync_tree(dir)?;
-        journal::record(dir)?;
+        let recorded = journal::begin(dir)?;
         let dir = dir.to_owned();
         let compaction = Compaction::default();
         Ok(Self {
@@ -65,6 +63,7 @@ impl Writer {
             values: None,
             compaction,
             packing: Packing::default(),
+            recorded,
             first_length,
             has_unsynced: false,
             slabs_checked: false,
@@ -108,7 +107,7 @@ impl Writer {
         self.values.as_mut().map_or(Ok(()), ValueWriter::sync)?;
         journal::prefetch(&self.dir)?;
         (self, _) = self.flush_pages()?;
-        journal::record(&self.dir)?;
+        self.recorded = journal::record(&self.dir, self.recorded)?;
         self.values.as_mut().map_or(Ok(()), ValueWriter::release)?;
         (self.has_unsynced, self.slabs_checked) = (false, false);
         Ok(self)

@@ -42,8 +42,10 @@ impl<'a> BootstrapFiles<'a> {
     pub(crate) fn nonce(&self) -> io::Result<Nonce> {
         let dir = self.data.join(NODE);
         self.fs.create_dirs(&dir, 0o700)?;
-        files::sync_parent(self.fs, self.data)?;
-        files::sync_parent(self.fs, &dir)?;
+        files::sync_paths(
+            self.fs,
+            &Vec::from_iter(files::parent_of(self.data).into_iter().chain([self.data])),
+        )?;
         let stored = match self.fs.read(&self.path(NONCE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             read => codec::decode(&read?).ok(),

@@ -81,8 +81,7 @@ pub(super) fn prepare(
     // If the free space is unknown, the writes show whether the zeros fit.
     let room = fs.free_bytes(dir).map_or(u64::MAX, |free| free / ZEROS_FRACTION);
     segment.extend(size, room, has_time)?;
-    segment.file.sync_all()?;
-    files::sync_dir(&**fs, dir)?;
+    files::sync_with_dir(&**fs, &*segment.file, dir)?;
     SegmentFile::open(fs, path, OFlags::DSYNC)
 }
 

@@ -168,9 +168,8 @@ impl Found {
         for number in numbers.into_iter().filter(|number| !(oldest..=segment).contains(number)) {
             fs.remove_file(&dir.join(disk::name(number)))?;
         }
-        for &(number, used) in &recovered.files {
-            disk::settle(&*fs, &dir, number, used)?;
-        }
+        let needed = Vec::from_iter(&recovered.files);
+        files::sync_each(&*fs, &needed, |&&(number, used)| disk::settle(&*fs, &dir, number, used))?;
         if recovered.torn.as_ref().is_some_and(|torn| torn.file == recovered.tail.file) {
             disk::erase_header(&fs, &dir, segment, offset)?;
         }

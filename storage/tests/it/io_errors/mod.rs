@@ -10,6 +10,7 @@
 
 mod injector;
 mod server;
+mod sync_counts;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
