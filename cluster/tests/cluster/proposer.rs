@@ -201,3 +201,23 @@ async fn a_fencing_token_reaches_the_log_through_every_server() {
     }
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_add_at_a_follower_does_not_wait_for_the_batches_that_are_queued_there() {
+    const BATCHES: usize = 16;
+    let (cluster, [_, follower, _]) = Cluster::three_by_role().await;
+    for name in cluster.names() {
+        cluster.disk(&name).sim().set_sync_time(Part::Log, Duration::from_millis(50));
+    }
+    let node = cluster.node(&follower);
+    let batch = vec![tally::add("batches"); MAX_DELTAS_PER_ENTRY / 2 + 1];
+    let batches = try_join_all((0..BATCHES).map(|_| node.propose_all(batch.clone(), within(10_000))));
+    let add = async {
+        sleep(Duration::from_millis(2)).await;
+        node.propose(tally::add("hits"), within(10_000)).await
+    };
+    let (batches, add) = tokio::try_join!(batches, add).unwrap();
+    let earlier = batches.iter().filter(|outcomes| outcomes[0].revision < add.revision).count();
+    assert!(earlier <= 4, "it has waited for {earlier} batches, but only four were in flight");
+    cluster.finish().await;
+}

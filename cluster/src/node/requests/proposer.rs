@@ -12,7 +12,7 @@
 //! ```
 //!
 //! On a follower, the proposer sends its batches to the primary, which combines them with its own
-//! commands.
+//! commands. If the queue is long, small requests get a message of their own, which can overtake batches there.
 //!
 //! Renewals, releases and administration pass overload. They use an *express* queue if the main one is long, or
 //! if their batch was rejected. So do deletes and other remedies whose batch was rejected for lack of disk space.
@@ -232,7 +232,7 @@ impl Proposer {
         forwarded: bool,
     ) -> Result<Vec<Outcome>> {
         self.check_room(commands.iter())?;
-        let request = Submission { commands, deadline, forwarded, turn: None };
+        let request = Submission { commands, deadline, forwarded, ordered: false, turn: None };
         let passes = || self.pass_overload(commands.iter());
         if !(self.queue.is_long() && passes()) {
             let pending = self.queue.submit(&request, || self.check_accepts())?;
@@ -525,11 +525,22 @@ fn gap_at(distance: Duration) -> Option<Duration> {
 /// Runs the proposer's loop for one queue.
 pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
     let mut in_flight = FuturesUnordered::new();
+    let mut small_in_flight = FuturesUnordered::new();
     let mut window = IN_FLIGHT;
     let mut last_sent = Instant::now();
     loop {
         let waiting = inbox.waiting();
         let is_primary = proposer.core.is_leader();
+        // In a message with batches, a small request would wait here for a free slot, and then on the primary for
+        // all earlier messages.
+        if !is_primary
+            && !inbox.is_express
+            && small_in_flight.len() < IN_FLIGHT
+            && let Some(small) = inbox.take_small()
+        {
+            small_in_flight.push(started(proposer.dispatch(small)));
+            continue;
+        }
         // A follower sends its batch immediately, because the primary combines it with others anyway.
         let limit = if inbox.is_express {
             IN_FLIGHT
@@ -563,6 +574,7 @@ pub(crate) async fn run(proposer: Arc<Proposer>, mut inbox: Inbox) {
         tokio::select! {
             biased;
             Some(flight) = in_flight.next(), if !in_flight.is_empty() => window = flight.land(&inbox),
+            Some(flight) = small_in_flight.next(), if !small_in_flight.is_empty() => inbox.small_done(flight.size),
             () = inbox.changed() => {}
             Some(()) = OptionFuture::from(early.map(sleep_until)) => {}
         }

@@ -77,6 +77,8 @@ pub(super) struct Submission<'a> {
     /// Whether the commands came from a follower. They are not forwarded again, so that they cannot
     /// go round in circles.
     pub(super) forwarded: bool,
+    /// Whether the commands must stay behind those of all earlier submissions that have this flag.
+    pub(super) ordered: bool,
     /// For the commands of a turn, its term. They go ahead of those that its hold blocks.
     pub(super) turn: Option<u64>,
 }
@@ -137,6 +139,11 @@ impl Size {
         self.work == 1 && self.bytes <= LARGE_BYTES / CROWD
     }
 
+    /// Whether these requests are single commands, as opposed to batches or long values.
+    fn is_single(self) -> bool {
+        self.work == self.requests && self.bytes <= self.requests * LARGE_BYTES
+    }
+
     /// Whether an entry of this size is sent without waiting for the one in flight.
     pub(super) fn is_large(self) -> bool {
         self.work >= LARGE || self.commands >= CROWD && self.bytes >= LARGE_BYTES || !self.fits_entry()
@@ -146,11 +153,21 @@ impl Size {
 /// The time from the start of one hold to the next. It is closed when all its groups are answered.
 type Epoch = watch::Sender<()>;
 
+/// What decides whether a request joins the last group.
+#[derive(Clone, Copy)]
+struct Grouping {
+    /// See [`Contents::max_work`].
+    max_work: usize,
+    /// See [`Queue::is_long`].
+    is_long: bool,
+}
+
 /// A group of requests, which fit into one entry.
 struct Waiting {
     requests: Vec<Arc<Vec<Command>>>,
     size: Size,
     forwarded: bool,
+    ordered: bool,
     /// The term of the first turn that has a command here. Such a group is a *barrier*: it stays behind all
     /// earlier ones. A script needs that order while it blocks other commands.
     turn: Option<u64>,
@@ -161,7 +178,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn open(&Submission { deadline, forwarded, .. }: &Submission<'_>, epoch: &Epoch) -> Self {
+    fn open(&Submission { deadline, forwarded, ordered, .. }: &Submission<'_>, epoch: &Epoch) -> Self {
         let (reply, done) = oneshot::channel();
         let stopped = || {
             Err(NodeError::unknown(Code::ShuttingDown, "this server stopped before the command was finished"))
@@ -177,6 +194,7 @@ impl Waiting {
             requests: Vec::new(),
             size: Size::default(),
             forwarded,
+            ordered,
             turn: None,
             opened: Instant::now(),
             group,
@@ -185,8 +203,13 @@ impl Waiting {
         }
     }
 
-    fn takes(&self, request: &Submission<'_>, size: Size, max_work: usize) -> bool {
+    fn takes(&self, request: &Submission<'_>, size: Size, Grouping { max_work, is_long }: Grouping) -> bool {
+        // A group moves as a whole. A single command that shares it with a batch could not overtake the backlog.
+        if is_long && self.size.is_single() != size.is_single() {
+            return false;
+        }
         self.forwarded == request.forwarded
+            && self.ordered == request.ordered
             && self.size.plus(size).fits(max_work)
             && self.group.suits(request.deadline)
     }
@@ -258,14 +281,14 @@ impl Batch {
         &mut self,
         request: &Submission<'_>,
         size: Size,
-        max_work: usize,
+        grouping: Grouping,
         epoch: &Epoch,
         admit: impl FnOnce() -> Result<()>,
     ) -> Result<Pending> {
         if self.size.requests >= MAX_WAITING {
             return Err(overloaded());
         }
-        if !self.groups.back().is_some_and(|last| last.takes(request, size, max_work)) {
+        if !self.groups.back().is_some_and(|last| last.takes(request, size, grouping)) {
             admit()?;
             self.push(Waiting::open(request, epoch));
         }
@@ -358,8 +381,7 @@ impl Batch {
         for group in std::mem::take(&mut self.groups) {
             is_behind_barrier |= group.turn.is_some();
             let fits = !added.plus(group.size).is_large() && entry.size.plus(group.size).fits_entry();
-            // Forwarded groups keep their order among each other.
-            if fits && !group.forwarded && !is_behind_barrier {
+            if fits && !group.ordered && !is_behind_barrier {
                 added = added.plus(group.size);
                 entry.push(group);
             } else {
@@ -398,6 +420,12 @@ struct Contents {
 impl Contents {
     fn bytes(&self) -> usize {
         self.waiting.size.bytes + self.held.size.bytes + self.in_flight.bytes
+    }
+
+    fn is_long(&self) -> bool {
+        self.bytes() > MAX_ENTRY_BYTES
+            || self.waiting.size.work + self.in_flight.work > self.max_work
+            || self.waiting.is_slow()
     }
 
     /// Whether a new request must be refused because of the waiting time. A refusal prolongs that state.
@@ -449,10 +477,7 @@ impl Queue {
 
     /// Whether a new request would have to wait for several entries, or for slow ones.
     pub(super) fn is_long(&self) -> bool {
-        let contents = self.contents.lock();
-        contents.bytes() > MAX_ENTRY_BYTES
-            || contents.waiting.size.work + contents.in_flight.work > contents.max_work
-            || contents.waiting.is_slow()
+        self.contents.lock().is_long()
     }
 
     /// Fails if [`Self::submit`] would refuse a batch now, because of the waiting time.
@@ -496,13 +521,14 @@ impl Queue {
         if is_full || contents.sheds() && !contents.spares(size) {
             return Err(overloaded());
         }
+        let grouping = Grouping { max_work: contents.max_work, is_long: contents.is_long() };
         if request.turn.is_none()
             && contents.blocks.as_ref().is_some_and(|blocks| commands.iter().any(blocks))
         {
-            return contents.held.add(request, size, contents.max_work, &contents.epoch, admit);
+            return contents.held.add(request, size, grouping, &contents.epoch, admit);
         }
         let before = contents.milestones();
-        let pending = contents.waiting.add(request, size, contents.max_work, &contents.epoch, admit)?;
+        let pending = contents.waiting.add(request, size, grouping, &contents.epoch, admit)?;
         if contents.milestones() != before {
             drop(locked);
             self.changed.notify_one();
@@ -593,6 +619,28 @@ impl Inbox {
         contents.in_flight = contents.in_flight.plus(batch.size);
         self.expected = batch.size.commands.max(self.expected * 7 / 8);
         batch
+    }
+
+    /// Takes the small requests out of a long queue, for a message of their own. `None` if there are none.
+    pub(super) fn take_small(&self) -> Option<Batch> {
+        let contents = &mut *self.queue.contents.lock();
+        if !contents.is_long() {
+            return None;
+        }
+        let mut small = Batch::default();
+        contents.waiting.add_small_groups(&mut small);
+        if small.groups.is_empty() {
+            return None;
+        }
+        contents.waiting.size = contents.waiting.size.minus(small.size);
+        contents.in_flight = contents.in_flight.plus(small.size);
+        Some(small)
+    }
+
+    /// Records that a batch from [`Self::take_small`] is done. Its time says nothing about the next entry.
+    pub(super) fn small_done(&self, size: Size) {
+        let mut contents = self.queue.contents.lock();
+        contents.in_flight = contents.in_flight.minus(size);
     }
 
     /// Fits the next entries to the time in which this server applies a command.

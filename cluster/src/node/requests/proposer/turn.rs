@@ -97,7 +97,7 @@ impl Proposer {
         self.check_room([&command])?;
         let commands = &Arc::new(vec![command]);
         let deadline = Instant::now() + FORWARD_TIMEOUT;
-        let request = Submission { commands, deadline, forwarded: true, turn };
+        let request = Submission { commands, deadline, forwarded: true, ordered: true, turn };
         self.queue.submit(&request, || self.check_accepts()).map(Submitted)
     }
 

@@ -17,7 +17,7 @@ fn commands(bodies: &[u8]) -> Arc<Vec<Command>> {
 }
 
 fn request(commands: &Arc<Vec<Command>>) -> Submission<'_> {
-    Submission { commands, deadline: Instant::now() + LIMIT, forwarded: false, turn: None }
+    Submission { commands, deadline: Instant::now() + LIMIT, forwarded: false, ordered: false, turn: None }
 }
 
 fn send(queue: &Queue, request: &Submission<'_>) -> Pending {
@@ -320,7 +320,8 @@ async fn next_entry_of_a_slow_queue(requests: &[(u8, usize, Origin)]) -> Vec<u8>
         let commands = commands(&vec![body; count]);
         let forwarded = origin != Origin::Client;
         let turn = (origin == Origin::Turn).then_some(1);
-        waiting.push(send(&queue, &Submission { forwarded, turn, ..request(&commands) }));
+        let ordered = matches!(origin, Origin::Pipeline | Origin::Turn);
+        waiting.push(send(&queue, &Submission { forwarded, ordered, turn, ..request(&commands) }));
         sleep(SHORT_WAIT / 10).await;
     }
     sleep(SHORT_WAIT).await;
@@ -334,21 +335,47 @@ async fn next_entry_of_a_slow_queue(requests: &[(u8, usize, Origin)]) -> Vec<u8>
 enum Origin {
     Client,
     Follower,
+    Pipeline,
     Turn,
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_small_request_does_not_wait_for_a_backlog_of_large_ones() {
-    use Origin::{Client, Follower, Turn};
+    use Origin::{Client, Follower, Pipeline, Turn};
     let entry = next_entry_of_a_slow_queue;
     assert_eq!(entry(&[(1, 1_000, Client), (2, 1_000, Client), (3, 1, Client)]).await, [1, 3]);
     assert_eq!(entry(&[(1, 1, Client), (2, 1_000, Follower), (3, 1_000, Follower)]).await, [2, 1]);
     let too_many = [(1, 1_000, Client), (2, 100, Client), (3, 100, Client), (4, 1, Client)];
     assert_eq!(entry(&too_many).await, [1, 2, 4], "the backlog keeps most of each entry");
     assert_eq!(entry(&[(1, MAX_DELTAS_PER_ENTRY, Client), (2, 1, Client)]).await, [1], "the entry is full");
-    let pipeline = [(1, 1_000, Follower), (2, 1_000, Follower), (3, 1, Follower)];
+    assert_eq!(entry(&[(1, 1_000, Follower), (2, 1_000, Follower), (3, 1, Follower)]).await, [1, 3]);
+    let pipeline = [(1, 1_000, Pipeline), (2, 1_000, Pipeline), (3, 1, Pipeline)];
     assert_eq!(entry(&pipeline).await, [1], "submitted commands keep their order");
     assert_eq!(entry(&[(1, 1_000, Client), (2, 1, Turn), (3, 1, Client)]).await, [1], "a script comes first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_command_overtakes_the_batches_that_arrive_with_it() {
+    let (queue, mut inbox) = Queue::new(Memory::default());
+    let _waiting = [(1, 3_000), (2, 3_000), (3, 3_000), (4, 1), (5, 500)]
+        .map(|(body, count)| send(&queue, &request(&commands(&vec![body; count]))));
+    sleep(SHORT_WAIT).await;
+    let mut entry = bodies(&inbox.gather(true).await);
+    entry.dedup();
+    assert_eq!(entry, [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_requests_get_their_own_message_only_in_a_long_queue() {
+    let (queue, inbox) = Queue::new(Memory::default());
+    let _short = send(&queue, &request(&commands(&[1])));
+    assert!(inbox.take_small().is_none());
+    let _long = send(&queue, &request(&commands(&[2; MAX_DELTAS_PER_ENTRY])));
+    let small = inbox.take_small().unwrap();
+    assert_eq!((bodies(&small), inbox.waiting().requests), (vec![1], 1));
+    assert!(inbox.take_small().is_none());
+    inbox.small_done(small.size());
+    assert!(!queue.is_long());
 }
 
 #[tokio::test(start_paused = true)]
