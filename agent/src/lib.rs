@@ -10,4 +10,5 @@ pub mod host;
 pub mod manager;
 pub mod node;
 pub mod process;
+mod slow;
 pub mod sometimes;

@@ -18,13 +18,14 @@ use quorate_ports::ErrorResponse;
 use quorate_tls::{Keyring, client_config};
 
 use super::{detail, over_tls};
+use crate::slow::{ANSWER_LIMIT, first_answer};
 
 /// How long the answer of a server is valid for reads.
 const FRESH: Duration = Duration::from_secs(10);
 /// How long a refusal is valid. It is short, because the token may just have been created.
 const REFUSED: Duration = Duration::from_secs(1);
-/// Maximum time to wait for the answer of one server.
-const ASK: Duration = Duration::from_secs(1);
+/// The next server is asked after this time.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// Maximum number of answers that are kept.
 const MAX_KNOWN: usize = 256;
 
@@ -103,25 +104,19 @@ impl Guard {
             return answer.result.clone();
         }
         let client = self.client().map_err(|error| ErrorResponse::new(500, code::FAILED, error))?;
-        for server in (self.servers)().await {
-            let url = paths::url(over_tls(&server), path);
-            let Ok(answer) = client.get(url).header(AUTHORIZATION, header).send().await else { continue };
-            let result = match answer.status() {
-                StatusCode::UNAUTHORIZED => {
-                    Err(ErrorResponse::new(401, code::UNAUTHENTICATED, detail(answer).await))
-                }
-                StatusCode::FORBIDDEN => Err(ErrorResponse::new(403, code::FORBIDDEN, detail(answer).await)),
-                status if status.is_success() => Ok(()),
-                _ => continue,
-            };
-            // A revoked administrator must not stop one more server.
-            if result.is_err() || request.method == Method::GET {
-                self.remember((hash, path), result.clone());
-            }
-            return result;
+        let ask = |server: String| {
+            verdict_of(client.get(paths::url(over_tls(&server), path)).header(AUTHORIZATION, header))
+        };
+        let requests = Vec::from_iter((self.servers)().await.into_iter().map(ask));
+        let Some(result) = first_answer(requests, HEAD_START).await else {
+            let text = "no server answers that could check the token: nothing was done. Retry later";
+            return Err(ErrorResponse::new(503, code::NO_PRIMARY, text));
+        };
+        // A revoked administrator must not stop one more server.
+        if result.is_err() || request.method == Method::GET {
+            self.remember((hash, path), result.clone());
         }
-        let text = "no server answers that could check the token: nothing was done. Retry later";
-        Err(ErrorResponse::new(503, code::NO_PRIMARY, text))
+        result
     }
 
     /// Returns a client that presents no certificate, so that only the token counts.
@@ -132,7 +127,7 @@ impl Guard {
             return Ok(client.clone());
         }
         let config = client_config(&authority).map_err(|error| error.to_string())?;
-        let builder = quorate_resolver::http::builder().timeout(ASK);
+        let builder = quorate_resolver::http::builder().timeout(ANSWER_LIMIT);
         let builder = builder.tls_backend_preconfigured(quorate_tls::rustls::ClientConfig::clone(&config));
         let client = builder.build().map_err(|error| error.to_string())?;
         *known = Some((authority, client.clone()));
@@ -148,5 +143,18 @@ impl Guard {
         if known.len() < MAX_KNOWN {
             known.insert(asked, Answer { at: Instant::now(), result });
         }
+    }
+}
+
+/// Whether a server accepts the token in `request`; `None` if it does not say.
+async fn verdict_of(request: reqwest::RequestBuilder) -> Option<Result<(), ErrorResponse>> {
+    let answer = request.send().await.ok()?;
+    match answer.status() {
+        StatusCode::UNAUTHORIZED => {
+            Some(Err(ErrorResponse::new(401, code::UNAUTHENTICATED, detail(answer).await)))
+        }
+        StatusCode::FORBIDDEN => Some(Err(ErrorResponse::new(403, code::FORBIDDEN, detail(answer).await))),
+        status if status.is_success() => Some(Ok(())),
+        _ => None,
     }
 }

@@ -14,10 +14,10 @@ use quorate_ports::client::{Client, chain};
 use serde::Serialize;
 
 use super::observe::{Cluster, Server};
+use crate::slow::ANSWER_LIMIT;
 
 /// Maximum time for a change. A server gives up earlier and reports the reason.
 const CHANGE_LIMIT: Duration = Duration::from_secs(40);
-const LAUNCH_LIMIT: Duration = Duration::from_secs(5);
 
 /// The request for a change, which goes to the primary.
 pub(super) struct Act {
@@ -91,14 +91,14 @@ pub(super) async fn set(
     value: &str,
 ) -> Result<(), Failed> {
     let url = paths::url(&leader.url, paths::cluster::SETTINGS);
-    post(client, &url, Some(&cluster.cluster_id), &SettingsChange::one(name, value), LAUNCH_LIMIT).await
+    post(client, &url, Some(&cluster.cluster_id), &SettingsChange::one(name, value), ANSWER_LIMIT).await
 }
 
 /// Asks a local detector to launch its server again. The detector ignores the request if it has
 /// launched the server since `down.incarnation`.
 pub(super) async fn launch(client: Client, lfd: String, down: Down, first: bool) {
     let body = Launch { after: Some(down.incarnation) };
-    if let Err(error) = post(&client, &paths::url(&lfd, paths::lfd::LAUNCH), None, &body, LAUNCH_LIMIT).await
+    if let Err(error) = post(&client, &paths::url(&lfd, paths::lfd::LAUNCH), None, &body, ANSWER_LIMIT).await
     {
         // The request is repeated, but its failure is logged only once.
         if first {

@@ -1,12 +1,13 @@
 //! Observes the cluster: its status, as the primary reports it, and the view of the global fault
 //! detector.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt as _;
-use futures_util::future::join_all;
+use futures_util::future::Either;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use quorate_api::cluster::{DetailedStatus, MemberStatus};
 use quorate_api::paths;
 use quorate_api::status::{Role, ServerState};
@@ -29,11 +30,11 @@ use tokio::time::timeout;
 use crate::detectors::gfd::MANAGER;
 use crate::detectors::recurring::RecurringProblem;
 use crate::detectors::{DetectorError, refused};
+use crate::slow::{ANSWER_LIMIT, all_answers};
 
-/// Maximum time to wait for a server's answer. The server itself waits up to half a second for each
-/// of the others.
-const ASK: Duration = Duration::from_secs(2);
-/// Maximum time to wait for the last known primary. Then the manager asks all servers.
+/// The manager waits this long for all servers, even if some have answered.
+const ASK_ALL: Duration = Duration::from_secs(2);
+/// The head start of the last known primary. Then the manager asks the other servers too.
 const ASK_PRIMARY: Duration = Duration::from_millis(800);
 /// Time that a new primary gets to reach the other servers. A server that it has not reached in its
 /// term counts as gone only after this time, or when the view shows it as dead.
@@ -170,23 +171,16 @@ pub(super) async fn cluster(
     urls: &mut Vec<String>,
     ours: Option<&str>,
 ) -> (Option<Cluster>, Option<String>) {
-    let foreign = RefCell::new(None);
+    let foreign = Mutex::new(None);
     let known = |cluster: &Cluster| {
         let known = ours.is_none_or(|ours| cluster.cluster_id == ours);
         if !known {
-            foreign.replace(Some(cluster.cluster_id.clone()));
+            *foreign.lock() = Some(cluster.cluster_id.clone());
         }
         known
     };
-    let mut best = match urls.first() {
-        Some(first) => timeout(ASK_PRIMARY, ask(client, first)).await.ok().flatten().filter(known),
-        None => None,
-    };
-    if best.as_ref().is_none_or(|cluster| cluster.leader().is_none()) {
-        let answers = join_all(urls.iter().map(|url| ask(client, url))).await;
-        let answers = answers.into_iter().flatten().filter(known);
-        best = answers.chain(best).max_by_key(|cluster| (cluster.leader().is_some(), cluster.term));
-    }
+    let best =
+        best_status(Vec::from_iter(urls.iter().map(|url| ask(client, url).map(|it| it.filter(known))))).await;
     if let Some(leader) = best.as_ref().and_then(Cluster::leader) {
         urls.retain(|url| *url != leader.url);
         urls.insert(0, leader.url.clone());
@@ -194,9 +188,24 @@ pub(super) async fn cluster(
     (best, foreign.into_inner())
 }
 
+/// Runs the first of the `requests`, and the others too unless it soon names a reachable primary.
+async fn best_status(requests: Vec<impl Future<Output = Option<Cluster>>>) -> Option<Cluster> {
+    let mut requests = requests.into_iter().map(Box::pin);
+    let mut running = FuturesUnordered::from_iter(requests.next());
+    let first = timeout(ASK_PRIMARY, running.next()).await.ok().flatten().flatten();
+    if first.as_ref().is_some_and(|cluster| cluster.leader().is_some()) {
+        return first;
+    }
+    // An answer that is there already counts like those that arrive later.
+    let running = running.into_iter().chain(requests).map(Either::Left);
+    let running = running.chain([Either::Right(std::future::ready(first))]).collect();
+    let answers = all_answers(running, tokio::time::Instant::now() + ASK_ALL).await;
+    answers.into_iter().max_by_key(|cluster| (cluster.leader().is_some(), cluster.term))
+}
+
 async fn ask(client: &Client, url: &str) -> Option<Cluster> {
     let answer = async {
-        let answer = client.send(client.get(paths::url(url, paths::CLUSTER)).timeout(ASK)).await?;
+        let answer = client.send(client.get(paths::url(url, paths::CLUSTER)).timeout(ANSWER_LIMIT)).await?;
         answer.error_for_status()?.json::<DetailedStatus>().await
     };
     let status: reqwest::Result<DetailedStatus> = answer.await;
@@ -214,13 +223,13 @@ pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View
     let mut followed = false;
     let mut problem = RecurringProblem::default();
     loop {
-        let answer = match timeout(ASK, client.send(signed(client.get(&url), Kind::Rm))).await {
+        let answer = match timeout(ANSWER_LIMIT, client.send(signed(client.get(&url), Kind::Rm))).await {
             Ok(Ok(answer)) if is_stream(&answer) => Ok(answer),
-            Ok(Ok(answer)) => Err(timeout(ASK, refused(answer))
+            Ok(Ok(answer)) => Err(timeout(ANSWER_LIMIT, refused(answer))
                 .await
-                .unwrap_or_else(|_| format!("no answer within {ASK:?}"))),
+                .unwrap_or_else(|_| format!("no answer within {ANSWER_LIMIT:?}"))),
             Ok(Err(error)) => Err(chain(&error)),
-            Err(_) => Err(format!("no answer within {ASK:?}")),
+            Err(_) => Err(format!("no answer within {ANSWER_LIMIT:?}")),
         };
         match answer {
             Ok(answer) => {
@@ -238,7 +247,7 @@ pub(super) async fn follow(client: Client, gfd: Url, viewed: impl Fn(Option<View
                 tracing::warn!(%gfd, "view stream ended, reconnecting");
             }
             Err(mut error) => {
-                if let Some(what) = mistaken(&client, &gfd, Kind::Gfd, ASK).await {
+                if let Some(what) = mistaken(&client, &gfd, Kind::Gfd, ANSWER_LIMIT).await {
                     if !followed {
                         return DetectorError::Mistaken { flag: "--gfd", what };
                     }

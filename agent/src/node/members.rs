@@ -22,11 +22,12 @@ use tokio::sync::watch;
 
 use crate::detectors::recurring::RecurringProblem;
 use crate::detectors::{aligned_interval, detail};
+use crate::slow::{ANSWER_LIMIT, first_answer};
 
 /// Interval between two updates.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum time to wait for a server's answer.
-const ASK: Duration = Duration::from_secs(2);
+/// The next server is asked after this time.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// Reads the local copy. It is only a cache, so a file that is missing or damaged counts as empty.
 pub fn read(fs: &dyn FileSystem, file: &Path) -> Vec<Node> {
@@ -60,12 +61,13 @@ impl Members {
         loop {
             updates.tick().await;
             let known = listed.borrow().clone();
-            let members = match self.ask(&self.own_url).await {
-                Some(members) => {
+            let members = match self.ask_any(&known).await {
+                Some((members, url)) if url == self.own_url => {
                     self.publish(&members, &mut unpublished).await;
                     members
                 }
-                None => self.ask_others(&known).await.unwrap_or(known),
+                Some((members, _)) => members,
+                None => known,
             };
             listed.send_replace(members.clone());
             if members != stored {
@@ -84,18 +86,16 @@ impl Members {
 
     /// Returns `None` if the server does not answer, or knows no membership yet.
     async fn ask(&self, url: &str) -> Option<Vec<Node>> {
-        let answer = self.client.send(self.client.get(endpoint(url)).timeout(ASK)).await.ok()?;
+        let answer = self.client.send(self.client.get(endpoint(url)).timeout(ANSWER_LIMIT)).await.ok()?;
         let Nodes { nodes, .. } = answer.error_for_status().ok()?.json().await.ok()?;
         (!nodes.is_empty()).then_some(nodes)
     }
 
-    async fn ask_others(&self, known: &[Node]) -> Option<Vec<Node>> {
-        for other in known.iter().filter(|member| member.name != self.name) {
-            if let Some(members) = self.ask(&other.url).await {
-                return Some(members);
-            }
-        }
-        None
+    /// Returns the first list that arrives, and the URL of its server. The own server is asked first.
+    async fn ask_any<'a>(&'a self, known: &'a [Node]) -> Option<(Vec<Node>, &'a str)> {
+        let others = known.iter().filter(|member| member.name != self.name).map(|member| &*member.url);
+        let ask = |url: &'a str| async move { Some((self.ask(url).await?, url)) };
+        first_answer(Vec::from_iter([&*self.own_url].into_iter().chain(others).map(ask)), HEAD_START).await
     }
 
     /// Publishes this node's addresses if its server is a member, and the list has other ones.
@@ -105,7 +105,7 @@ impl Members {
             return;
         }
         let body = Publish::new(self.name.clone(), self.detectors.clone());
-        let request = self.client.post(endpoint(&self.own_url)).json(&body).timeout(ASK);
+        let request = self.client.post(endpoint(&self.own_url)).json(&body).timeout(ANSWER_LIMIT);
         // Without an answer, or without a primary, the next update tries again.
         let Ok(answer) = self.client.send(request).await else {
             return;

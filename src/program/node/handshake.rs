@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_resolver::{Resolver, host_of};
 use quorate_tls::rustls::pki_types::ServerName;
 use quorate_tls::rustls::time_provider::{DefaultTimeProvider, TimeProvider};
@@ -13,8 +14,10 @@ use quorate_tls::{JoinToken, joining_config, subject_of};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-/// The time before each check, and its time limit. A normal join ends before the first one.
+/// The time before each check. A normal join ends before the first one.
 const PAUSE: Duration = Duration::from_secs(3);
+/// Time limit for a connection and its handshake. The only peer with the right CA may be the slowest.
+const LIMIT: Duration = Duration::from_secs(6);
 
 /// Waits until some of `peers` answer, but none completes a handshake with the CA that the token names.
 /// Returns the address of one of them, with the cause. It never sends the token's secret.
@@ -24,10 +27,7 @@ pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -
     };
     loop {
         sleep(PAUSE).await;
-        let answers = ask_all(&connector, peers).await;
-        if answers.iter().all(Result::is_err)
-            && let Some(Err(cause)) = answers.into_iter().next()
-        {
+        if let Some(Err(cause)) = ask_all(&connector, peers).await {
             return cause;
         }
     }
@@ -37,7 +37,7 @@ pub(crate) async fn until_mismatch(token: Option<JoinToken>, peers: &[String]) -
 pub(crate) async fn cluster_of(authority: [u8; 32], peers: &[String]) -> Option<String> {
     // A slow name server must not use up the time limit.
     join_all(peers.iter().map(|peer| Resolver::system().resolve(host_of(peer)))).await;
-    ask_all(&connector(authority)?, peers).await.into_iter().find_map(Result::ok)
+    ask_all(&connector(authority)?, peers).await?.ok()
 }
 
 fn connector(authority: [u8; 32]) -> Option<TlsConnector> {
@@ -45,10 +45,19 @@ fn connector(authority: [u8; 32]) -> Option<TlsConnector> {
     joining_config(authority, &time).ok().map(TlsConnector::from)
 }
 
-/// Returns the results of the peers that answer in time.
-async fn ask_all(connector: &TlsConnector, peers: &[String]) -> Vec<Result<String, String>> {
-    let checks = join_all(peers.iter().map(|peer| timeout(PAUSE, shake_hands(connector, peer)))).await;
-    checks.into_iter().filter_map(|check| check.ok().flatten()).collect()
+/// Returns the first cluster id that a peer shows, or else why a handshake has failed; `None` if no peer answers.
+async fn ask_all(connector: &TlsConnector, peers: &[String]) -> Option<Result<String, String>> {
+    let mut checks =
+        FuturesUnordered::from_iter(peers.iter().map(|peer| timeout(LIMIT, shake_hands(connector, peer))));
+    let mut failure = None;
+    while let Some(check) = checks.next().await {
+        match check {
+            Ok(Some(Ok(cluster))) => return Some(Ok(cluster)),
+            Ok(Some(Err(cause))) => failure = failure.or(Some(cause)),
+            Ok(None) | Err(_) => {}
+        }
+    }
+    failure.map(Err)
 }
 
 /// Returns the peer's cluster id, or why the handshake failed; `None` if the peer does not answer.

@@ -19,8 +19,8 @@ use super::store::{Settings, Store};
 
 /// Pause between two checks of the address.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Time limit for the connection to another member.
-const CONNECT_LIMIT: Duration = Duration::from_secs(1);
+/// Time limit for the connection to another member. The first one that answers decides.
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
 /// Returns the address that the node has found for itself, if the machine no longer has it.
 pub(crate) fn lost(settings: &Settings) -> Option<IpAddr> {

@@ -62,6 +62,9 @@ const MAX_LFDS: usize = 64;
 /// Interval between comments in the stream of the view. They show subscribers that the connection
 /// is alive.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// A heartbeat or a report gets at least this long for its answer. The first one on a connection takes three round
+/// trips, and a far machine that never gets a connection would stay dead. Only [`Accrual`] judges the silence.
+pub(super) const BEAT_LIMIT: Duration = Duration::from_secs(4);
 const NAME: &str = "GFD";
 /// Milliseconds after which a rejected subscriber may try again.
 const RETRY_MS: u64 = 5_000;
@@ -392,7 +395,8 @@ impl Watching {
         let args = &self.gfd.args;
         args.transcript.heartbeat_sent(self.number, NAME, lfd);
         let request = Heartbeat { from: NAME.to_owned(), number: self.number };
-        let (client, limit) = (self.gfd.client.clone(), args.timeout);
+        let client = self.gfd.client.clone();
+        let limit = args.timeout.max(BEAT_LIMIT);
         if self.direct.is_some() {
             let (client, url, request, heard) =
                 (client.clone(), self.server.clone(), request.clone(), heard.clone());

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::LfdArgs;
 use super::http::{Heard, Published};
+use crate::detectors::gfd::BEAT_LIMIT;
 use crate::detectors::recurring::RecurringProblem;
 use crate::detectors::{aligned_interval, detail};
 
@@ -94,11 +95,12 @@ async fn send(
 ) -> Result<(), NotDelivered> {
     let report = changes.borrow_and_update().server.clone();
     let url = paths::url(&args.gfd, paths::gfd::REPORT);
+    let limit = args.timeout.max(BEAT_LIMIT);
     let other = async || {
-        let what = mistaken(client, &args.gfd, Kind::Gfd, args.timeout).await;
+        let what = mistaken(client, &args.gfd, Kind::Gfd, limit).await;
         what.map(|what| NotDelivered::Refused(format!("--gfd: {what}")))
     };
-    let answer = match client.send(client.post(&url).json(&report).timeout(args.timeout)).await {
+    let answer = match client.send(client.post(&url).json(&report).timeout(limit)).await {
         Ok(answer) => answer,
         Err(error) => {
             let away = NotDelivered::Away(chain(&error));
