@@ -1,11 +1,12 @@
-//! First voters that start with a directory from before the bootstrap: after a crash, or from an old copy.
+//! Empty servers with slow or silent peers, and first voters that start with a directory from before the
+//! bootstrap: after a crash, or from an old copy.
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::peers::EmptyPeer;
-use crate::support::{Cluster, eventually, tally, within};
+use crate::support::{Cluster, Options, PATIENCE, eventually, tally, within};
 
 /// Returns the founder, which has a replica but does not run yet, and the peers that wait for it. Each disk
 /// has a copy of its empty directory.
@@ -85,5 +86,96 @@ async fn a_late_first_voter_restores_the_majority_after_another_has_lost_its_dis
     cluster.run_empty(&late).start(&cluster).await;
     wiped.start(&cluster).await;
     cluster.converge_on("hits", 1).await;
+    cluster.finish().await;
+}
+
+/// Sets the round trip between `name` and all other servers.
+fn move_away(cluster: &Cluster, name: &str, round_trip: Duration) {
+    for other in cluster.names().iter().filter(|other| *other != name) {
+        cluster.net.delay(name, other, round_trip / 2);
+        cluster.net.delay(other, name, round_trip / 2);
+    }
+}
+
+/// The time that a request takes on a new connection with TLS, if a round trip takes 600 ms. This network has no
+/// such handshakes.
+const SLOW_REQUEST: Duration = Duration::from_millis(2_400);
+
+#[tokio::test(start_paused = true)]
+async fn peers_that_answer_slowly_found_a_cluster() {
+    let cluster = Cluster::of_empty_peers();
+    cluster.names().iter().for_each(|name| move_away(&cluster, name, SLOW_REQUEST));
+    let mut peers = ["S1", "S2", "S3"].map(|name| cluster.run_empty(name));
+    eventually("a peer founds the cluster", async || !peers.iter().all(EmptyPeer::is_waiting)).await;
+    peers.sort_by_key(EmptyPeer::is_waiting);
+    let [founder, second, third] = peers;
+    founder.start(&cluster).await;
+    tokio::join!(second.start(&cluster), third.start(&cluster));
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wiped_node_is_admitted_by_members_that_answer_slowly() {
+    let mut cluster = Cluster::start_with(Options::plain()).await;
+    let [_, wiped, _] = cluster.roles().await;
+    cluster.wipe(&wiped).await;
+    move_away(&cluster, &wiped, SLOW_REQUEST);
+    cluster.run_empty(&wiped).await_replica().await;
+    cluster.net.heal();
+    cluster.start_ready(&wiped).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_joins_over_slow_links_with_a_token_for_one_use() {
+    let mut cluster = Cluster::start_with(Options { secured: true, ..Options::default() }).await;
+    cluster.place_new("S4").await;
+    move_away(&cluster, "S4", Duration::from_secs(1));
+    timeout(PATIENCE, cluster.start("S4")).await.expect("the server is admitted");
+    cluster.net.heal();
+    cluster.await_ready("S4").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_peer_delays_a_new_node_by_one_second() {
+    let mut cluster = Cluster::start_with(Options::plain()).await;
+    let [_, silent, _] = cluster.roles().await;
+    cluster.place_new("S4").await;
+    cluster.net.delay(&silent, "S4", 2 * PATIENCE);
+    let begun = Instant::now();
+    cluster.run_empty("S4").await_replica().await;
+    assert!(begun.elapsed() < Duration::from_millis(1_500), "{:?}", begun.elapsed());
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_peer_does_not_delay_the_retries_of_a_join() {
+    let mut cluster = Cluster::start_with(Options::plain()).await;
+    cluster.place_new("S4").await;
+    cluster.net.delay("S1", "S4", 2 * PATIENCE);
+    ["S2", "S3"].iter().for_each(|name| cluster.net.refuse("S4", name));
+    let begun = Instant::now();
+    tokio::join!(cluster.start("S4"), async {
+        sleep(Duration::from_secs(2)).await;
+        cluster.net.heal_between("S4", "S2");
+    });
+    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    cluster.net.reset("S1", "S4");
+    cluster.net.heal();
+    cluster.await_ready("S4").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_voter_that_has_crashed_waits_for_the_state_of_a_slow_peer() {
+    let (cluster, [founder, second, third]) = found().await;
+    let crashed = [second.kill(&cluster).await, third.kill(&cluster).await];
+    founder.start(&cluster).await;
+    for [from, to] in [[&crashed[0], &crashed[1]], [&crashed[1], &crashed[0]]] {
+        cluster.net.delay(from, to, SLOW_REQUEST / 2);
+    }
+    let [second, third] = crashed.map(|name| cluster.run_empty(&name));
+    tokio::join!(second.start(&cluster), third.start(&cluster));
     cluster.finish().await;
 }

@@ -8,11 +8,14 @@
 //! - Or they are too few for that, even with the silent ones. Every majority then includes all of them.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_policy::quorum::majority;
+use tokio::time::timeout;
 
 use super::Bootstrap;
+use super::asking::{ASK, GRACE};
 use super::obstacle::Obstacle;
 use crate::message::bootstrap::{InitialCluster, Nonce, PeerState};
 use crate::message::{Reply, Request};
@@ -27,11 +30,28 @@ impl Bootstrap {
         if self.is_cleared.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        let states = join_all(self.options.join.iter().map(|peer| self.state_of(peer))).await;
-        if is_needed(initial, self.member.nonce, &states) {
-            self.is_cleared.store(true, Ordering::Relaxed);
+        if self.clear_if_needed(initial, GRACE).await {
             return Ok(true);
         }
+        let is_vacant = self.clear_if_vacant(members).await;
+        // Without a primary, only the answer of a slow peer can help.
+        if is_vacant.is_err() && self.clear_if_needed(initial, ASK).await {
+            return Ok(true);
+        }
+        is_vacant
+    }
+
+    /// Clears this server if every majority includes it. A peer counts as silent after `limit`.
+    async fn clear_if_needed(&self, initial: &InitialCluster, limit: Duration) -> bool {
+        let state_of = async |peer: &String| timeout(limit, self.state_of(peer)).await.ok().flatten();
+        let states = join_all(self.options.join.iter().map(state_of)).await;
+        let is_needed = is_needed(initial, self.member.nonce, &states);
+        self.is_cleared.store(is_needed, Ordering::Relaxed);
+        is_needed
+    }
+
+    /// Clears this server if the others commit without its place.
+    async fn clear_if_vacant(&self, members: &[&String]) -> Result<bool, Obstacle> {
         if !self.is_vacant(members).await? {
             return Ok(false);
         }

@@ -9,6 +9,7 @@
 //! A server therefore ends its wait *before* it sends the request whose reply may give it a replica. The
 //! founder sees the same waits in two rounds, so they all lasted from the first to the second.
 
+mod asking;
 mod backoff;
 mod backups;
 mod challenge;
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use parking_lot::Mutex;
 use quorate_machine::provenance::Role;
 use quorate_policy::epochs::{LONG_WAIT, SHORT_WAIT};
 use quorate_policy::health::HealthReport;
@@ -39,6 +41,7 @@ use quorate_tls::Keyring;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::asking::{ASK, GRACE};
 use self::backoff::{Backoff, Rounds};
 use self::backups::Restore;
 pub use self::backups::{Backups, Consent, Found, LastState, Target};
@@ -49,7 +52,7 @@ use self::judge::Agreement;
 use self::loss::Observation;
 use self::obstacle::Obstacle;
 use super::directory::bootstrap_files::BootstrapFiles;
-use super::directory::join::{self, Proof};
+use super::directory::join::{self, Failure, Proof, Requests};
 use super::directory::open::StartError;
 use super::options::NodeOptions;
 use super::security::keys;
@@ -60,14 +63,11 @@ use crate::message::bootstrap::{
 };
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
-use crate::transport::frame::{NO_CLUSTER, Route};
+use crate::transport::frame::NO_CLUSTER;
 use crate::transport::lane::{AskError, CallError, Lane};
 use crate::transport::server::{self, Handler, Local, hex};
 use crate::transport::tls::{PeerAcceptor, TlsDial};
 use crate::transport::{Dial, Listen};
-
-/// Time limit for a peer's answer.
-const ASK: Duration = Duration::from_secs(2);
 
 /// An empty server. [`NodeOptions::join`] lists all peers, usually with the server itself.
 pub struct Bootstrap {
@@ -76,6 +76,8 @@ pub struct Bootstrap {
     /// `None` without a secret, as in a simulation.
     keyring: Option<Keyring>,
     dial: Arc<dyn Dial>,
+    /// The connections of this round, by peer. A new one takes several round trips.
+    lanes: Mutex<BTreeMap<String, Arc<Lane>>>,
     member: InitialMember,
     standing: watch::Sender<Standing>,
     notice: watch::Sender<Option<String>>,
@@ -113,6 +115,7 @@ impl Bootstrap {
             backups,
             keyring,
             dial,
+            lanes: Mutex::default(),
             member,
             standing,
             notice: watch::Sender::default(),
@@ -176,12 +179,17 @@ impl Bootstrap {
                 keys::renew(keyring, &self.options.info, self.options.medium.blocking).await;
             }
             self.standing.send_replace(Standing::Empty(Box::new(own.clone())));
-            let answers = self.ask_all().await;
-            self.notice.send_replace(notice_in(&self.options.join, &answers));
+            // A peer's name may have a new address by now.
+            self.lanes.lock().clear();
+            let answers = self.ask_all(Duration::ZERO).await;
             let attempt = if answers.iter().any(|answer| matches!(answer, Ok(Standing::Member(_)))) {
                 self.standing.send_replace(Standing::Entering);
-                self.follow(self.ask_all().await, &mut backoff).await?
+                // The other answers may show that the peers belong to different clusters.
+                let answers = self.ask_all(GRACE).await;
+                self.notice.send_replace(notice_in(&self.options.join, &answers));
+                self.follow(answers, &mut backoff).await?
             } else {
+                self.notice.send_replace(notice_in(&self.options.join, &answers));
                 // The wait goes on between two attempts, so that the peers see who bootstraps the cluster.
                 match self.assess(&mut own, answers, &mut seen, &mut backoff).await {
                     Ok(initial) => {
@@ -219,18 +227,6 @@ impl Bootstrap {
         })
     }
 
-    async fn ask_all(&self) -> Answers {
-        join_all(self.options.join.iter().map(|peer| self.ask(peer, self.member.nonce))).await
-    }
-
-    async fn ask(&self, peer: &str, nonce: Nonce) -> Result<Standing, AskError> {
-        // Behind NAT, a machine may not reach its own address.
-        if peer == self.options.info.peer {
-            return Ok(self.standing.borrow().clone());
-        }
-        standing_in(self.call(peer, &Request::Standing(nonce)).await, peer)
-    }
-
     /// The time by a majority of the peers' clocks.
     async fn time(&self) -> Millis {
         let others = self.options.join.iter().filter(|peer| **peer != self.options.info.peer);
@@ -238,11 +234,6 @@ impl Bootstrap {
         let own = self.options.clock.wall();
         let walls = Vec::from_iter(answers.into_iter().filter_map(clocks::wall_in).chain([own]));
         majority_time(&walls).unwrap_or(own)
-    }
-
-    async fn call(&self, peer: &str, request: &Request) -> Result<Reply, CallError> {
-        let route = Route { cluster: NO_CLUSTER, from: 0, to: 0 };
-        Lane::new(Arc::clone(&self.dial), peer.to_owned(), route).call(request, ASK).await
     }
 
     /// Updates this server's view. Returns the cluster that it must bootstrap now.
@@ -391,13 +382,17 @@ impl Bootstrap {
             node_disk::check_new_on(&*self.options.medium.fs, &self.options.dir)?;
         }
         let proofs = Proof::all(&self.options).await?;
-        for peer in members {
-            match join::attempt(&self.options, &proofs, peer, None).await? {
-                Ok(admission) => return Ok(Ok(join::create(&self.options, admission).await?)),
-                Err(failure) => {
-                    causes.push(Obstacle::NotAdmitted { peer: peer.clone(), cause: failure.cause })
-                }
-            }
+        let mut requests = Requests::new(&self.options, &proofs, None);
+        let admitted = match requests.ask_each(&members).await? {
+            None => requests.finish().await?,
+            admitted => admitted,
+        };
+        if let Some(admission) = admitted {
+            drop(requests);
+            return Ok(Ok(join::create(&self.options, admission).await?));
+        }
+        for Failure { peer, cause, .. } in requests.take_failures().into_values() {
+            causes.push(Obstacle::NotAdmitted { peer, cause });
         }
         Ok(Err(Obstacle::Several(causes)))
     }

@@ -5,17 +5,19 @@
 //! same server still has the keys in `DIR/secrets`, and the holder of the cluster's secret signs its own. With a token, the server first checks that the
 //! authority is the one that the token names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_storage::FORMAT_VERSION;
 use quorate_storage::identity::{Identity, valid_name};
 use quorate_storage::node_disk::{self, DiskError};
 use quorate_storage::raft_types::NodeId;
 use quorate_text::shell;
 use quorate_tls::{JoinToken, Joining, KeyError, Keyring, Secrets, joining_config};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::error::{Code, NodeError};
 use crate::key_files::KeysOn;
@@ -28,9 +30,12 @@ use crate::transport::lane::{CallError, Lane};
 use crate::transport::server::hex;
 use crate::transport::tls::TlsDial;
 
-/// Time limit for one request to one peer. It is short, because a peer that is still joining itself
-/// accepts connections but does not answer.
-const ATTEMPT: Duration = Duration::from_secs(1);
+/// Time limit for one request to one peer. It covers a new connection, the way to the primary, and two commits,
+/// with round trips of 1 s and syncs of 500 ms.
+const ATTEMPT: Duration = Duration::from_secs(15);
+/// The next peer is asked after this time, while the request goes on. It is short, because a peer that is
+/// still joining itself accepts connections but does not answer.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// Pause after each round of attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 /// A refusal is final after this time plus the time for which the primary considers a dead server
@@ -195,23 +200,28 @@ pub(crate) async fn admission(options: &NodeOptions, former: Option<NodeId>) -> 
         return Err(JoinError::Refused { name, cause: e.detail });
     }
     let proofs = Proof::all(options).await?;
+    let mut requests = Requests::new(options, &proofs, former);
     let mut logged = BTreeMap::new();
-    let begun = Instant::now();
-    let patience = REFUSED_PATIENCE + options.timing.recent();
+    let final_from = Instant::now() + REFUSED_PATIENCE + options.timing.recent();
     loop {
-        for &peer in &peers {
-            let Failure { cause, is_refused } = match attempt(options, &proofs, peer, former).await? {
-                Ok(admission) => return Ok(admission),
-                Err(failure) => failure,
-            };
-            if is_refused && begun.elapsed() >= patience {
+        if let Some(admission) = requests.ask_each(&peers).await? {
+            return Ok(admission);
+        }
+        for (address, Failure { peer, cause, is_refused, asked }) in requests.take_failures() {
+            if is_refused && asked >= final_from {
                 return Err(JoinError::Refused { name, cause });
             }
-            if logged.insert(peer, cause.clone()).as_ref() != Some(&cause) {
+            if logged.insert(address, cause.clone()).as_ref() != Some(&cause) {
                 tracing::warn!(%peer, error = %cause, "join failed, retrying");
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        let next_round = Instant::now() + PAUSE;
+        if let Ok(finished) = timeout_at(next_round, requests.finish()).await
+            && let Some(admission) = finished?
+        {
+            return Ok(admission);
+        }
+        sleep_until(next_round).await;
     }
 }
 
@@ -224,42 +234,114 @@ impl JoinError {
 
 /// Why a peer has not admitted this server.
 pub(crate) struct Failure {
+    /// The peer as the user has named it.
+    pub(crate) peer: String,
     pub(crate) cause: String,
     is_refused: bool,
+    /// When the request began. A slow refusal describes that time, not the one of its arrival.
+    asked: Instant,
 }
 
-/// The answer of one peer.
+/// The answer at one address.
 type Attempt = Result<Admission, Failure>;
 
-/// Asks `peer` once with each proof.
-pub(crate) async fn attempt(
-    options: &NodeOptions,
-    proofs: &[Proof],
-    peer: &str,
+/// The requests of a joining server. They overlap, so that a slow answer counts and a silent peer holds up nobody.
+///
+/// The cluster may then admit the server twice. That is harmless: a token returns its first node id again, and
+/// any other id that is not announced stays unused.
+pub(crate) struct Requests<'a> {
+    options: &'a NodeOptions,
+    proofs: &'a [Proof],
     former: Option<NodeId>,
-) -> Result<Attempt, KeyError> {
-    let mut causes = Vec::new();
-    let mut is_refused = false;
-    // One name may stand for all servers, those that are joining included.
-    for address in options.dial.resolve(peer).await.iter().filter(|at| **at != options.info.peer) {
-        let mut failures = Vec::new();
-        for proof in proofs {
-            match ask(options, &proof.dial(options)?, proof, address, former).await {
-                Ok(admission) => return Ok(Ok(admission)),
-                Err(CallError::Peer(e)) if e.code == Code::Refused => {
-                    is_refused = true;
-                    failures.push(e.detail);
+    running: FuturesUnordered<BoxFuture<'a, (String, Result<Attempt, KeyError>)>>,
+    /// The addresses of the `running` requests.
+    busy: BTreeSet<String>,
+    /// By address, because a name server may rotate those of a name.
+    failures: BTreeMap<String, Failure>,
+}
+
+impl<'a> Requests<'a> {
+    pub(crate) fn new(options: &'a NodeOptions, proofs: &'a [Proof], former: Option<NodeId>) -> Self {
+        let running = FuturesUnordered::new();
+        Self { options, proofs, former, running, busy: BTreeSet::new(), failures: BTreeMap::new() }
+    }
+
+    /// Asks the `peers` in turn, except those that still owe an answer. Requests may be running afterwards.
+    pub(crate) async fn ask_each(&mut self, peers: &[&String]) -> Result<Option<Admission>, KeyError> {
+        let Self { options, proofs, former, .. } = *self;
+        for &peer in peers {
+            // One name may stand for all servers, those that are joining included.
+            for address in options.dial.resolve(peer).await {
+                if address == options.info.peer || !self.busy.insert(address.clone()) {
+                    continue;
                 }
-                Err(e) => failures.push(e.to_string()),
+                let (peer, at) = (peer.clone(), address.clone());
+                self.running.push(Box::pin(async move {
+                    let attempt = attempt(options, proofs, peer, &at, former).await;
+                    (at, attempt)
+                }));
+                if let Ok(waited) = timeout(HEAD_START, self.wait_while(|busy| busy.contains(&address))).await
+                    && let Some(admission) = waited?
+                {
+                    return Ok(Some(admission));
+                }
             }
         }
-        failures.dedup();
-        causes.push(failures.join(". An attempt with the token or the secret failed, too: "));
+        Ok(None)
     }
-    // A name server may rotate the addresses.
-    causes.sort();
+
+    /// Waits until a peer admits this server, or all requests have failed.
+    pub(crate) async fn finish(&mut self) -> Result<Option<Admission>, KeyError> {
+        self.wait_while(|_| true).await
+    }
+
+    /// Returns the failures since the last call, by address.
+    pub(crate) fn take_failures(&mut self) -> BTreeMap<String, Failure> {
+        std::mem::take(&mut self.failures)
+    }
+
+    /// Collects answers while `waits` accepts the busy addresses. A cancellation loses none.
+    async fn wait_while(
+        &mut self,
+        waits: impl Fn(&BTreeSet<String>) -> bool,
+    ) -> Result<Option<Admission>, KeyError> {
+        while waits(&self.busy)
+            && let Some((address, attempt)) = self.running.next().await
+        {
+            self.busy.remove(&address);
+            match attempt? {
+                Ok(admission) => return Ok(Some(admission)),
+                Err(failure) => drop(self.failures.insert(address, failure)),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Asks one `address` of `peer` once with each proof.
+async fn attempt(
+    options: &NodeOptions,
+    proofs: &[Proof],
+    peer: String,
+    address: &str,
+    former: Option<NodeId>,
+) -> Result<Attempt, KeyError> {
+    let asked = Instant::now();
+    let mut causes = Vec::new();
+    let mut is_refused = false;
+    for proof in proofs {
+        match ask(options, &proof.dial(options)?, proof, address, former).await {
+            Ok(admission) => return Ok(Ok(admission)),
+            Err(CallError::Peer(e)) if e.code == Code::Refused => {
+                is_refused = true;
+                causes.push(e.detail);
+            }
+            Err(e) => causes.push(e.to_string()),
+        }
+    }
     causes.dedup();
-    Ok(Err(Failure { cause: causes.join("; "), is_refused }))
+    let cause = causes.join(". An attempt with the token or the secret failed, too: ");
+    Ok(Err(Failure { peer, cause, is_refused, asked }))
 }
 
 async fn ask(
