@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_storage::simulated::Part;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::peers::EmptyPeer;
@@ -177,5 +178,45 @@ async fn a_first_voter_that_has_crashed_waits_for_the_state_of_a_slow_peer() {
     }
     let [second, third] = crashed.map(|name| cluster.run_empty(&name));
     tokio::join!(second.start(&cluster), third.start(&cluster));
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_voters_create_their_replicas_at_the_same_time() {
+    let cluster = Cluster::of_empty_peers();
+    for name in cluster.names() {
+        cluster.disk(&name).sim().set_sync_time(Part::Log, Duration::from_millis(500));
+    }
+    let mut names = Vec::new();
+    for peer in ["S1", "S2", "S3"].map(|name| cluster.run_empty(name)) {
+        names.push(peer.await_replica().await);
+    }
+    for name in &names {
+        cluster.disk(name).sim().set_sync_time(Part::Log, Duration::from_millis(1));
+    }
+    cluster.start_each(names).await;
+    add(&cluster).await;
+    cluster.converge_on("hits", 1).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_crashes_before_it_has_a_replica_keeps_its_vote() {
+    let cluster = Cluster::of_empty_peers();
+    let hangs = ["S1", "S2", "S3"].map(|name| cluster.disk(name).hang(Part::Log));
+    let mut peers = ["S1", "S2", "S3"].map(|name| cluster.run_empty(name));
+    let has_begun = |peer: &EmptyPeer| !cluster.disk(&peer.name).list("log").is_empty();
+    eventually("the founder begins", async || peers.iter().any(has_begun)).await;
+    peers.sort_by_key(|peer| !has_begun(peer));
+    assert!(!has_begun(&peers[1]), "the founder is not known");
+    eventually("all have begun", async || peers.iter().all(has_begun)).await;
+    let [founder, second, third] = peers;
+    let founder = founder.kill(&cluster).await;
+    drop(hangs);
+    tokio::join!(second.start(&cluster), third.start(&cluster));
+    add(&cluster).await;
+    cluster.run_empty(&founder).start(&cluster).await;
+    cluster.converge_on("hits", 1).await;
+    assert!(cluster.nodes.all().iter().all(|node| node.is_voter()));
     cluster.finish().await;
 }

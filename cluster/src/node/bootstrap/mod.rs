@@ -30,6 +30,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use parking_lot::Mutex;
+use quorate_machine::FIRST_NODE_ID;
 use quorate_machine::provenance::Role;
 use quorate_policy::epochs::{LONG_WAIT, SHORT_WAIT};
 use quorate_policy::health::HealthReport;
@@ -63,7 +64,7 @@ use crate::message::bootstrap::{
 };
 use crate::message::raft::{Append, AppendReply};
 use crate::message::{Hello, Reply, Request};
-use crate::transport::frame::NO_CLUSTER;
+use crate::transport::frame::{ClusterId, NO_CLUSTER};
 use crate::transport::lane::{AskError, CallError, Lane};
 use crate::transport::server::{self, Handler, Local, hex};
 use crate::transport::tls::{PeerAcceptor, TlsDial};
@@ -193,7 +194,7 @@ impl Bootstrap {
                 // The wait goes on between two attempts, so that the peers see who bootstraps the cluster.
                 match self.assess(&mut own, answers, &mut seen, &mut backoff).await {
                     Ok(initial) => {
-                        self.standing.send_replace(Standing::Entering);
+                        self.standing.send_replace(standing_of_founder(&initial));
                         self.become_member(&initial, &mut backoff).await
                     }
                     Err(reason) => {
@@ -398,6 +399,17 @@ impl Bootstrap {
     }
 }
 
+/// What the founder answers while it creates its replica.
+fn standing_of_founder(initial: &InitialCluster) -> Standing {
+    // The node ids of a restored cluster follow from its tables, and a peer may need those from the founder.
+    if initial.origin.is_some() {
+        return Standing::Entering;
+    }
+    // The other first voters create their replicas at the same time, which halves the wait on slow disks. If
+    // the founder fails now, it later takes its place like any of them.
+    Standing::Member(Some(InitialCluster { first_node_id: Some(FIRST_NODE_ID), ..initial.clone() }))
+}
+
 /// Lets the other peers repeat a question.
 fn announce(obstacle: &Obstacle, own: &mut Candidate) {
     if let Obstacle::Question(question) = obstacle {
@@ -436,6 +448,22 @@ struct Answering {
     clock: Arc<dyn Clock>,
 }
 
+impl Answering {
+    fn standing_for(&self, nonce: Nonce) -> Standing {
+        match &*self.standing.borrow() {
+            // The founder cannot admit other servers yet.
+            Standing::Member(Some(initial)) if initial.place_of(nonce).is_none() => Standing::Entering,
+            standing => standing.clone(),
+        }
+    }
+
+    /// The id of the cluster that this server is founding.
+    fn cluster_id(&self) -> Option<ClusterId> {
+        let Standing::Member(Some(initial)) = &*self.standing.borrow() else { return None };
+        join::parse_cluster_id(&initial.cluster_id)
+    }
+}
+
 fn no_replica() -> NodeError {
     NodeError::not_applied(Code::NotReady, "this server has no data yet")
 }
@@ -447,7 +475,8 @@ impl Handler for Answering {
 
     fn handle(&self, _: NodeId, request: Request) -> BoxFuture<'_, Result<Reply, NodeError>> {
         Box::pin(std::future::ready(match request {
-            Request::Standing(_) => Ok(Reply::Standing(self.standing.borrow().clone())),
+            Request::Standing(nonce) => Ok(Reply::Standing(self.standing_for(nonce))),
+            Request::ClusterId => self.cluster_id().map(Reply::ClusterId).ok_or_else(no_replica),
             Request::PeerState => Ok(Reply::PeerState(PeerState::Empty {
                 nonce: self.nonce,
                 is_cleared: self.is_cleared.load(Ordering::Relaxed),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::sync::Arc;
 
 use quorate_machine::access::{AccessCommand, Authority};
 use quorate_machine::delta::{ACCESS_SERVICE, Command, SYSTEM_SERVICE};
@@ -106,7 +107,7 @@ impl Bootstrap {
 
     /// Creates the replica, and returns its node id.
     async fn create(&self, initial: &InitialCluster) -> Result<u64, Failure> {
-        let NodeOptions { dir, info, medium, registry, secret, clock, join, .. } = &self.options;
+        let NodeOptions { dir, info, medium, registry, join, .. } = &self.options;
         // Addresses may change, as those of any member.
         let is_own = |member: &InitialMember| {
             member.nonce == self.member.nonce
@@ -138,18 +139,38 @@ impl Bootstrap {
             seeds: join.clone(),
             services: registry.names(),
         };
-        BootstrapFiles::of(&*medium.fs, dir)
-            .store(&InitialCluster { first_node_id: Some(first), ..initial.clone() })?;
-        if let Some(secret) = secret {
-            // The initial commands already name the CA.
-            secure_with(secret, &medium.fs, dir, &identity, info, &**clock)?;
-        }
+        self.store_files(InitialCluster { first_node_id: Some(first), ..initial.clone() }, &identity).await?;
         match contents {
             Contents::New => node_disk::create_on(medium, dir, &identity, Some(founding)).await?,
             Contents::Restored(successor) => successor.complete(&identity, founding).await?,
             Contents::Blank { .. } => node_disk::create_on(medium, dir, &identity, None).await?,
         }
         Ok(node_id)
+    }
+
+    /// Stores the initial cluster and this server's keys. Other threads do that, so that the peers get answers
+    /// while a slow disk syncs.
+    async fn store_files(&self, initial: InitialCluster, identity: &Identity) -> Result<(), Failure> {
+        let NodeOptions { dir, info, medium, secret, clock, .. } = &self.options;
+        let store_initial = {
+            let fs = Arc::clone(&medium.fs);
+            let dir = dir.clone();
+            move || BootstrapFiles::of(&*fs, &dir).store(&initial)
+        };
+        let store_keys = {
+            let fs = Arc::clone(&medium.fs);
+            let clock = Arc::clone(clock);
+            let (secret, dir, identity, info) = (secret.clone(), dir.clone(), identity.clone(), info.clone());
+            move || match secret {
+                // The initial commands already name the CA.
+                Some(secret) => secure_with(&secret, &fs, &dir, &identity, &info, &*clock).map(drop),
+                None => Ok(()),
+            }
+        };
+        let (initial, keys) =
+            tokio::join!(biased; medium.blocking.run(store_initial), medium.blocking.run(store_keys));
+        initial??;
+        Ok(keys??)
     }
 
     /// Builds the tables of a restored cluster.
