@@ -1,11 +1,9 @@
 //! The calm drill: what operators do to a healthy cluster, under a steady load of large writes.
 
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use quorate_harness::{Signal, process, within};
+use quorate_harness::within;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::batches::{self, add, batch, client, request, send, send_all};
@@ -13,6 +11,7 @@ use crate::operator::Operator;
 use crate::schedule::{Kind, LONGEST_PAUSE};
 use crate::site::Site;
 use crate::timeline::{Record, Span, Trouble};
+use crate::weather::Pauses;
 
 /// The memory of each server. The steady writes fill its room for unflushed changes in about 25 s.
 pub(crate) const MEMORY: u64 = 256 << 20;
@@ -109,7 +108,7 @@ impl Calm {
             }
             Kind::CpuQuota => {
                 let pids = machines.iter().flat_map(|name| site.cluster.server(name).server_pids());
-                let _quota = Quota::on(pids.collect());
+                let _quota = Pauses::of(vec![pids.collect()], QUOTA);
                 sleep(2 * LONGEST_PAUSE).await;
             }
             _ => unreachable!("{kind} is no chore"),
@@ -149,35 +148,6 @@ fn excuse_for_refusal(record: &Record, since: Duration, status: u16) -> Option<&
         }
         _ => None,
     })
-}
-
-/// Stops and resumes processes as a cgroup's CPU quota does, until it is dropped.
-struct Quota {
-    end: mpsc::Sender<()>,
-    thread: Option<thread::JoinHandle<()>>,
-}
-
-impl Quota {
-    fn on(pids: Vec<u32>) -> Self {
-        let (end, ended) = mpsc::channel();
-        let [stopped, running] = QUOTA;
-        let signal = move |signal| pids.iter().for_each(|pid| _ = process::kill(signal, *pid));
-        let thread = thread::spawn(move || {
-            while ended.recv_timeout(running) == Err(RecvTimeoutError::Timeout) {
-                signal(Signal::STOP);
-                thread::sleep(stopped);
-                signal(Signal::CONT);
-            }
-        });
-        Self { end, thread: Some(thread) }
-    }
-}
-
-impl Drop for Quota {
-    fn drop(&mut self) {
-        let _ = self.end.send(());
-        let _ = self.thread.take().map(thread::JoinHandle::join);
-    }
 }
 
 #[cfg(test)]

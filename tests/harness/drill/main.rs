@@ -17,6 +17,7 @@ mod report;
 mod schedule;
 mod site;
 mod timeline;
+mod weather;
 
 use std::panic::AssertUnwindSafe;
 use std::process::ExitCode;

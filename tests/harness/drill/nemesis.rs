@@ -21,11 +21,14 @@ use crate::plan::Plan;
 use crate::schedule::{Fault, Kind, LONGEST_PAUSE, Round, Severity};
 use crate::site::{HOLDER_TTL, Site};
 use crate::timeline::{OPEN, Span, Trouble};
+use crate::weather::Pauses;
 
 /// The manager has then acted on a dead voter, and each server has looked up all names.
 const HOUSEKEEPING: Duration = Duration::from_secs(11);
 /// The book's minimum between the two steps of a rotation.
 const ROTATION: Duration = Duration::from_secs(120);
+/// In `short-pauses`, each server stops once in this time, unless five pauses take longer.
+const PAUSE_PERIOD: Duration = Duration::from_secs(4);
 /// The free space at the start of `tight-disk`. The tables can outgrow the default reserve in it.
 const TIGHT: [u64; 3] = [500 << 20, 600 << 20, 800 << 20];
 
@@ -38,6 +41,7 @@ pub(crate) struct Nemesis<'a> {
     /// The free bytes at which each full disk is kept.
     full: RefCell<BTreeMap<String, u64>>,
     congested: RefCell<Vec<Congestion>>,
+    pauses: RefCell<Option<Pauses>>,
     /// The node that runs on a copy of a disk.
     copy: RefCell<Option<Server>>,
     is_passive: Cell<bool>,
@@ -50,10 +54,10 @@ pub(crate) struct Nemesis<'a> {
 impl<'a> Nemesis<'a> {
     pub(crate) fn new(site: &'a Site, plan: &Plan) -> Self {
         let tight = plan.tight_disk.map_or(TIGHT, |mib| [u64::from(mib) << 20; 3]);
-        let (full, congested, copy, is_passive, rotation) = Default::default();
+        let (full, congested, pauses, copy, is_passive, rotation) = Default::default();
         let (cluster, operator) = (&site.cluster, Operator::new(site));
         let random = RefCell::new(StdRng::seed_from_u64(plan.seed));
-        Self { site, cluster, operator, tight, full, congested, copy, is_passive, rotation, random }
+        Self { site, cluster, operator, tight, full, congested, pauses, copy, is_passive, rotation, random }
     }
 
     /// Keeps full disks full, and nodes running. Never returns.
@@ -92,7 +96,8 @@ impl<'a> Nemesis<'a> {
         let strikes_clients = spans.iter().any(|span| span.kind.strikes_clients());
         tokio::join!(check, sleep(if strikes_clients { HOLDER_TTL } else { round.hold }));
         // Machines return while the other fault still holds, but a join needs a working cluster.
-        spans.sort_by_key(|span| span.kind != Kind::Wipe);
+        // Weather leaves it working.
+        spans.sort_by_key(|span| (!span.kind.is_weather(), span.kind != Kind::Wipe));
         while let Some(span) = spans.pop() {
             self.heal(&span).await;
             timeline.healed(span.kind);
@@ -111,6 +116,9 @@ impl<'a> Nemesis<'a> {
             Kind::DnsLate => span.severity.of([", new address", ", new address", ", swapped addresses"]),
             Kind::Partition => span.severity.of([", one link", ", one direction", ", both directions"]),
             Kind::SlowLink => span.severity.of([", 12 Mbit/s", ", 6 Mbit/s", ", 2 Mbit/s"]),
+            Kind::FarApart | Kind::FarMember => span.severity.of([", 120 ms", ", 250 ms", ", 600 ms"]),
+            Kind::SlowSyncs => span.severity.of([", 200 ms", ", 300 ms", ", 500 ms"]),
+            Kind::ShortPauses => span.severity.of([", 400 ms", ", 600 ms", ", 800 ms"]),
             Kind::FullDisk => span.severity.of([", below the reserve", ", 512 KiB left", ", no space"]),
             Kind::SlowDisk => span.severity.of([", 60 ms", ", 400 ms", ", hung"]),
             Kind::ClockStep => span.severity.of([", 2 s", ", 5 s", ", 15 s"]),
@@ -171,6 +179,22 @@ impl<'a> Nemesis<'a> {
                 let congest =
                     |name: &str| cluster.net().congest(cluster.machine(name), severity.of([12, 6, 2]));
                 fail(Trouble::Degraded, &|name| self.congested.borrow_mut().push(congest(name)));
+            }
+            Kind::FarApart | Kind::FarMember => {
+                self.set_round_trip(machines, Some(Duration::from_millis(severity.of([120, 250, 600]))));
+                sleep(HOUSEKEEPING).await;
+            }
+            Kind::SlowSyncs => {
+                let delay = Duration::from_millis(severity.of([200, 300, 500]));
+                machines.iter().for_each(|name| cluster.delay_syncs(name, delay));
+                sleep(HOUSEKEEPING).await;
+            }
+            Kind::ShortPauses => {
+                let stopped = Duration::from_millis(severity.of([400, 600, 800]));
+                let running = (PAUSE_PERIOD / machines.len() as u32).saturating_sub(stopped).max(stopped / 2);
+                let servers = machines.iter().map(|name| cluster.server(name).server_pids()).collect();
+                self.pauses.replace(Some(Pauses::of(servers, [stopped, running])));
+                sleep(LONGEST_PAUSE).await;
             }
             Kind::FullDisk => {
                 // With 512 KiB, a large write fails, and a small one after it succeeds.
@@ -274,7 +298,8 @@ impl<'a> Nemesis<'a> {
                 Kind::DnsLate => self.dns().set(name, &cluster.net().host(cluster.machine(name))),
                 Kind::Partition => self.partition(span, name, false),
                 Kind::SlowLink => self.congested.borrow_mut().clear(),
-                Kind::SlowDisk => cluster.delay_syncs(name, Duration::ZERO),
+                Kind::FarApart | Kind::FarMember | Kind::ShortPauses => {}
+                Kind::SlowDisk | Kind::SlowSyncs => cluster.delay_syncs(name, Duration::ZERO),
                 Kind::FullDisk | Kind::TightDisk => {
                     self.full.borrow_mut().remove(name);
                     cluster.disk(name).empty();
@@ -294,6 +319,8 @@ impl<'a> Nemesis<'a> {
         }
         match kind {
             Kind::DnsSlow | Kind::DnsDown => self.dns().answer(Answers::Promptly),
+            Kind::FarApart | Kind::FarMember => self.set_round_trip(machines, None),
+            Kind::ShortPauses => drop(self.pauses.take()),
             Kind::DnsLate => {
                 self.site.reload_proxy();
                 sleep(HOUSEKEEPING).await;
@@ -322,6 +349,12 @@ impl<'a> Nemesis<'a> {
 
     fn dns(&self) -> &Dns {
         self.site.dns.as_ref().expect("a name server")
+    }
+
+    fn set_round_trip(&self, machines: &[String], round_trip: Option<Duration>) {
+        let detour = self.site.detour.as_ref().expect("a TAP device");
+        let far = Vec::from_iter(machines.iter().map(|name| self.cluster.machine(name)));
+        detour.set(self.cluster.net(), &far, round_trip);
     }
 
     fn partition(&self, span: &Span, name: &str, cut: bool) {

@@ -13,6 +13,7 @@ use quorate_harness::{cli, net, program};
 
 use crate::nginx;
 use crate::schedule::{Kind, Schedule, Style};
+use crate::weather::Detour;
 
 const RELEASE: &str = "QUORATE_OLD_BIN";
 const NOTES: &str = "\
@@ -136,6 +137,9 @@ impl Plan {
         }
         plan.has_network =
             plan.require("network namespaces and host names", network, Kind::needs_network).is_some();
+        if plan.has_network && plan.kinds.iter().any(|kind| kind.needs_detour()) {
+            plan.require("a TAP device", Detour::available(), Kind::needs_detour);
+        }
         plan.has_disks = plan.require("a disk for each node", disks, Kind::needs_disks).is_some();
         if plan.kinds.contains(&Kind::Upgrade) {
             let path = std::env::var_os(RELEASE)

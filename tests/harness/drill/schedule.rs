@@ -51,6 +51,14 @@ pub(crate) enum Kind {
     Partition,
     /// Congest links, so that a round trip takes about 60 to 400 ms
     SlowLink,
+    /// A round trip between any two machines takes 120, 250 or 600 ms (not with --hard)
+    FarApart,
+    /// So does one to a minority (not with --hard)
+    FarMember,
+    /// All syncs of all machines take 200, 300 or 500 ms longer (not with --hard)
+    SlowSyncs,
+    /// The servers stop in turn for 400, 600 or 800 ms, each one every 4 s (not with --hard)
+    ShortPauses,
     /// Fill disks until 100 MiB, 512 KiB or nothing is left
     FullDisk,
     /// Syncs take 60 ms or 400 ms longer, or hang
@@ -109,11 +117,13 @@ impl Display for Kind {
 
 impl Kind {
     /// The kinds of a drill. The nginx of the hard one cannot serve passive mode, and
-    /// `recover plan` would have to copy and replay its data for each server.
+    /// `recover plan` would have to copy and replay its data for each server. Its limits assume a fast machine.
     pub(crate) fn all(style: Style) -> Vec<Self> {
         let is_drawn = |kind: &Self| match style {
             Style::Plain => !kind.is_hard() && !kind.is_chore(),
-            Style::Hard => !matches!(kind, Self::Mode | Self::DamagedLogs) && !kind.is_chore(),
+            Style::Hard => {
+                !matches!(kind, Self::Mode | Self::DamagedLogs) && !kind.is_chore() && !kind.is_weather()
+            }
             Style::Calm => kind.is_chore(),
         };
         Self::value_variants().iter().copied().filter(is_drawn).collect()
@@ -122,6 +132,11 @@ impl Kind {
     /// Whether it is no fault, but what operators do to a healthy cluster.
     pub(crate) fn is_chore(self) -> bool {
         (Self::SlowSnapshot..=Self::CpuQuota).contains(&self)
+    }
+
+    /// Whether it only slows the machines down. They stay healthy, so the cluster must commit.
+    pub(crate) fn is_weather(self) -> bool {
+        (Self::FarApart..=Self::ShortPauses).contains(&self)
     }
 
     fn is_hard(self) -> bool {
@@ -135,6 +150,7 @@ impl Kind {
             // The primary must notice that it is sick, and hand over.
             Self::FullDisk | Self::SlowDisk | Self::SlowReads | Self::WrongMtu => LONGEST_PAUSE,
             Self::DnsLate | Self::Partition | Self::SlowLink => Duration::from_secs(8),
+            Self::FarApart | Self::FarMember | Self::SlowSyncs | Self::ShortPauses => LONGEST_PAUSE,
             // Both saturate the machine, so each write waits in the queue.
             Self::Burst | Self::Growth => Duration::from_secs(8),
             Self::RotateCa | Self::RotateToken | Self::RestartProxy | Self::DnsSlow | Self::DnsDown => {
@@ -153,7 +169,11 @@ impl Kind {
     }
 
     pub(crate) fn needs_network(self) -> bool {
-        (Self::DnsSlow..=Self::SlowLink).contains(&self)
+        (Self::DnsSlow..=Self::FarMember).contains(&self)
+    }
+
+    pub(crate) fn needs_detour(self) -> bool {
+        matches!(self, Self::FarApart | Self::FarMember)
     }
 
     pub(crate) fn needs_disks(self) -> bool {
@@ -180,6 +200,11 @@ impl Kind {
             | (Self::DnsLate, Self::Partition) => false,
             (first, second) if first.is_hard() || second.is_hard() => false,
             (first, _) if first.is_chore() => false,
+            // The end of a short pause would end the long one.
+            (Self::ShortPauses, Self::Pause) => false,
+            (first, second) if first.is_weather() || second.is_weather() => {
+                matches!(second, Self::Kill | Self::Pause | Self::Reboot | Self::PowerCut | Self::Wipe)
+            }
             // Any other fault would explain why the cluster does not return.
             (_, Self::DamagedLogs) => false,
             // Any other fault would explain a lost lock.
@@ -244,6 +269,7 @@ impl Schedule {
             Kind::Upgrade | Kind::TightDisk | Kind::StaggeredShutdown | Kind::DamagedLogs => self.nodes,
             Kind::RotateCa | Kind::Mode | Kind::DnsSlow | Kind::DnsDown | Kind::Burst | Kind::Growth => 0,
             Kind::RollingRestart | Kind::Suspend | Kind::CpuQuota => self.nodes,
+            Kind::FarApart | Kind::SlowSyncs | Kind::ShortPauses => self.nodes,
             Kind::SlowSnapshot | Kind::SlowBackup | Kind::MassDelete => 0,
             Kind::Copy => 1,
             // The primary must stay, so that a hand-over shows.
@@ -261,7 +287,10 @@ impl Schedule {
     fn partner(&mut self, first: Kind, needs_failover: bool) -> Option<Kind> {
         if needs_failover {
             let mut stops = vec![Kind::Kill, Kind::Pause, Kind::Reboot, Kind::PowerCut];
-            stops.retain(|kind| self.kinds.contains(kind));
+            if first.is_weather() {
+                stops.push(Kind::Wipe);
+            }
+            stops.retain(|kind| self.kinds.contains(kind) && first.goes_with(*kind));
             return stops.choose(&mut self.random).copied();
         }
         self.deck.pop_if(|second| first.goes_with(*second) && self.random.random_bool(0.4))
@@ -277,8 +306,9 @@ impl Iterator for Schedule {
             self.deck.shuffle(&mut self.random);
         }
         let first = self.deck.pop()?;
-        // Open connections need no DNS.
-        let needs_failover = matches!(first, Kind::DnsSlow | Kind::DnsDown);
+        // Open connections need no DNS, and a sitting primary survives weather that an election may not.
+        let needs_failover = matches!(first, Kind::DnsSlow | Kind::DnsDown)
+            || first.is_weather() && self.random.random_bool(0.6);
         let second = self.partner(first, needs_failover);
         let mut machines = Vec::from_iter(0..self.nodes);
         let keeps_primary_first = needs_failover || self.random.random_bool(0.4);
@@ -286,11 +316,13 @@ impl Iterator for Schedule {
 
         // A server can be stopped only once.
         let both_stop = first.stops_servers() && second.is_some_and(Kind::stops_servers);
-        let mut faults = vec![self.fault(first, &machines, !both_stop)];
+        // The limit for a commit allows for weather, or for a restart of all machines, but not for both.
+        let may_strike_all = !both_stop && !first.is_weather() && !second.is_some_and(Kind::is_weather);
+        let mut faults = vec![self.fault(first, &machines, may_strike_all)];
         if both_stop || self.random.random_bool(0.5) {
             machines.rotate_left(faults[0].targets.len());
         }
-        faults.extend(second.map(|kind| self.fault(kind, &machines, !both_stop && !needs_failover)));
+        faults.extend(second.map(|kind| self.fault(kind, &machines, may_strike_all && !needs_failover)));
         faults.sort_by_key(|fault| fault.kind);
         let [quiet, hold] =
             [2_000..5_000, 3_000..12_000].map(|ms| Duration::from_millis(self.random.random_range(ms)));

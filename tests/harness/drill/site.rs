@@ -19,6 +19,7 @@ use crate::nginx::{self, Nginx};
 use crate::plan::Plan;
 use crate::schedule::Kind;
 use crate::timeline::{Timeline, Trouble};
+use crate::weather::Detour;
 
 /// Enough for the longest log, and for the free space below which the doctor warns.
 const DISK: u64 = 2 << 30;
@@ -36,6 +37,7 @@ pub(crate) struct Site {
     /// Its own clients keep the first CA. Use [`Site::http`] and [`Site::client`] instead.
     pub(crate) cluster: Cluster,
     pub(crate) dns: Option<Dns>,
+    pub(crate) detour: Option<Detour>,
     pub(crate) timeline: Timeline,
     /// All machines share this directory.
     pub(crate) backups: PathBuf,
@@ -73,6 +75,7 @@ impl Site {
         Self {
             cluster,
             dns: None,
+            detour: None,
             timeline,
             backups,
             proxy,
@@ -87,13 +90,19 @@ impl Site {
 
     pub(crate) async fn launch(&mut self, plan: &Plan) {
         self.dns = plan.has_network.then(|| self.cluster.use_host_names());
+        if plan.kinds.iter().any(|kind| kind.needs_detour()) {
+            self.detour = Some(Detour::new(self.cluster.net(), plan.nodes as u8));
+        }
         if plan.has_disks {
             self.cluster.use_disks(DISK);
         }
         if plan.hard || plan.calm {
             self.cluster.use_memory(if plan.hard { MEMORY } else { calm::MEMORY });
         }
-        if plan.hard || plan.calm || plan.kinds.contains(&Kind::SlowDisk) {
+        if plan.hard
+            || plan.calm
+            || plan.kinds.iter().any(|kind| matches!(kind, Kind::SlowDisk | Kind::SlowSyncs))
+        {
             self.cluster.use_preloaded_faults();
         }
         for name in self.cluster.names() {

@@ -14,6 +14,8 @@ use crate::timeline::{Failure, Record, Sample, Span, Timeline, Trouble};
 /// A failure explains an election for this long after its end, because the machine must still start.
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 const AFTER_STALL: Duration = Duration::from_secs(1);
+/// The servers must adapt to a change of the weather with at most this many elections.
+pub(super) const WEATHER_ELECTIONS: usize = 2;
 /// One heartbeat.
 const CPU_STALL: Duration = Duration::from_millis(100);
 /// Half the time after which a server says that its disk hangs.
@@ -72,6 +74,12 @@ pub(super) fn is_stuck(record: &Record, machines: usize, now: Duration) -> bool 
     let stalled = record.stalls.iter().map(|stall| stall.end.saturating_sub(stall.start.max(since)));
     record.unhealthy_at(now).len() * 2 < machines
         && now > since + pause_limit(record, machines) + stalled.sum::<Duration>()
+}
+
+/// Whether a term that began in `time` may be one of the [`WEATHER_ELECTIONS`].
+pub(super) fn is_in_weather(record: &Record, time: &Range<Duration>) -> bool {
+    let mut recent = record.spans_after(time.start.saturating_sub(AFTER_STALL));
+    recent.any(|span| span.kind.is_weather() && span.begin <= time.end)
 }
 
 /// Faults of DNS, a rotation of the CA, a change of the mode and the refill of a follower explain no election.

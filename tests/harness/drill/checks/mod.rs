@@ -161,9 +161,13 @@ impl Checks {
         }
         let hand_over = "an election: a repaired log lacks entries for the archive";
         let mut hand_overs = std::iter::repeat_n(hand_over, self.logs.borrow().hand_overs);
+        let mut adaptations =
+            std::iter::repeat_n("an election: the weather has changed", liveness::WEATHER_ELECTIONS);
         for (term, time) in self.replicas.borrow_mut().elections.drain(..) {
-            let excuse =
-                |record: &_| liveness::excuse_for_election(record, &time).or_else(|| hand_overs.next());
+            let excuse = |record: &_| match liveness::excuse_for_election(record, &time) {
+                None if liveness::is_in_weather(record, &time) => adaptations.next(),
+                excuse => excuse.or_else(|| hand_overs.next()),
+            };
             if !site.timeline.record().excuse(excuse) {
                 self.report(site, "election without a fault", format!("term {term} began in {time:.1?}"));
             }
