@@ -148,6 +148,9 @@ pub struct OwnStatus {
     /// Whether other machines can connect although the cluster is not secured; absent if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
+    /// The election timeout in force: after this many milliseconds without a heartbeat, the server starts an
+    /// election. It grows for ten minutes after a pause of a server or of the network.
+    pub election_timeout_ms: Option<u64>,
     /// The term of the last entry in the server's log.
     pub last_log_term: Option<u64>,
     /// The state from which a restore or a recovery created the cluster, if one did.

@@ -49,7 +49,7 @@ impl Clock for SystemClock {
 /// only the wall clock shows the pause of a virtual machine. So the age is the most that any clock has measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment {
-    at: Instant,
+    pub(crate) at: Instant,
     suspended: Duration,
     wall: Millis,
 }

@@ -39,10 +39,12 @@ pub mod transport;
 
 mod acknowledged;
 mod confirmations;
+mod contacts;
 mod downtime;
 pub mod key_files;
 mod raft_network;
 mod terms;
+mod timing;
 mod uptime;
 
 /// The newest version of the peer protocol that this build reads.

@@ -1,15 +1,16 @@
 //! openraft's network, implemented with the peer transport.
 
 mod addresses;
+mod heartbeats;
 mod replication;
 mod snapshots;
+mod spares;
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt as _};
@@ -25,17 +26,20 @@ use quorate_standby::{self as standby, Standby};
 use quorate_storage::raft_types::{NodeId, NodeInfo, TypeConfig, Vote};
 use quorate_storage::state_machine::SnapshotHandle;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use self::addresses::{Addresses, DialMember};
+use self::heartbeats::Heartbeats;
 use self::replication::Replication;
 pub(crate) use self::snapshots::snapshot_limit;
+pub(crate) use self::spares::FAR;
+use self::spares::Spares;
 use crate::acknowledged::Acknowledged;
 use crate::clock::Clock;
 use crate::confirmations::{Confirmations, SendStamp};
-use crate::message::raft::HeartbeatReply;
+use crate::contacts::Contacts;
 use crate::message::{Reply, Request};
 use crate::terms;
+use crate::timing::Timing;
 use crate::transport::Dial;
 use crate::transport::connection::Endpoint;
 use crate::transport::frame::{ClusterId, Route};
@@ -51,14 +55,20 @@ pub(crate) struct PeerNetwork {
     pub(crate) addresses: Addresses,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) confirmations: Confirmations,
+    pub(crate) contacts: Contacts,
+    spares: Spares,
+    timing: Timing,
     /// The connections for heartbeats, votes and transfers. They outlive terms and links.
     control: Arc<Mutex<HashMap<NodeId, Arc<Lane>>>>,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
     pub(crate) quorum_lost: Arc<AtomicBool>,
-    /// Whether it pauses its heartbeats for that reason.
+    /// Whether it sends nothing for that reason, so that the others can elect.
     pub(crate) silent: Arc<AtomicBool>,
-    /// Until when the replies to this server's last request for votes may arrive.
-    votes_due: Arc<Mutex<Option<Instant>>>,
+    /// The term for which this server wants to stand. Pre-votes for any other are dropped: it has let another
+    /// candidate go first, or its request for them has waited while it became a candidate.
+    pub(crate) wanted_term: Arc<Mutex<Option<u64>>>,
+    /// The members that still owe the answer to a request for their vote, with its term.
+    awaited_votes: Arc<Mutex<HashMap<NodeId, u64>>>,
     /// Each new value ends the current replication streams to these members.
     pub(crate) laggards: watch::Sender<BTreeSet<NodeId>>,
     /// Has a receiver for each snapshot that is being sent.
@@ -89,17 +99,21 @@ impl PeerNetwork {
         node: NodeId,
         standby: Standby,
         clock: Arc<dyn Clock>,
+        timing: Timing,
     ) -> Self {
-        let (addresses, acknowledged, control, quorum_lost, silent, votes_due) = Default::default();
         Self {
             dial,
-            addresses,
-            acknowledged,
+            addresses: Addresses::default(),
+            acknowledged: Acknowledged::default(),
             confirmations: Confirmations::new(clock),
-            control,
-            quorum_lost,
-            silent,
-            votes_due,
+            contacts: Contacts::default(),
+            spares: Spares::default(),
+            timing,
+            control: Arc::default(),
+            quorum_lost: Arc::default(),
+            silent: Arc::default(),
+            wanted_term: Arc::default(),
+            awaited_votes: Arc::default(),
             laggards: watch::Sender::default(),
             snapshots: watch::Sender::default(),
             cluster,
@@ -113,11 +127,13 @@ impl PeerNetwork {
         let endpoint = self.endpoint(target, info);
         Link {
             pipeline: Mutex::new(Pipeline::new(endpoint.clone())),
-            endpoint,
-            control: self.control(target, info),
-            network: self.clone(),
-            target,
-            heartbeats,
+            member: Member {
+                id: target,
+                endpoint,
+                control: self.control(target, info),
+                network: self.clone(),
+            },
+            heartbeats: heartbeats.then(Heartbeats::default),
         }
     }
 
@@ -133,9 +149,11 @@ impl PeerNetwork {
         lane
     }
 
-    /// Drops the control lanes to nodes that are no longer members.
+    /// Drops the connections to nodes that are no longer members, and the records of them.
     pub(crate) fn retain(&self, members: impl Fn(&NodeId) -> bool) {
         self.control.lock().retain(|id, _| members(id));
+        self.spares.close_unused();
+        self.contacts.retain(members);
     }
 
     fn endpoint(&self, target: NodeId, info: &NodeInfo) -> Endpoint {
@@ -143,7 +161,7 @@ impl PeerNetwork {
         let dial = Arc::clone(&self.dial);
         let addresses = self.addresses.clone();
         Endpoint {
-            dial: Arc::new(DialMember { dial, addresses, id: target }),
+            dial: Arc::new(DialMember { dial, addresses, spares: self.spares.clone(), id: target }),
             peer: info.peer.clone(),
             route,
         }
@@ -152,30 +170,56 @@ impl PeerNetwork {
 
 /// A connection to one peer, as openraft sees it.
 pub(crate) struct Link {
-    endpoint: Endpoint,
+    pub(crate) member: Member,
     /// For entries, each request with its vote and stamp. The mutex only makes the link `Sync`.
     pipeline: Mutex<Pipeline<(Vote, SendStamp)>>,
-    control: Arc<Lane>,
-    network: PeerNetwork,
-    target: NodeId,
-    /// Whether the link carries only heartbeats.
-    heartbeats: bool,
+    /// Set if the link carries only heartbeats.
+    heartbeats: Option<Heartbeats>,
 }
 
 impl Link {
-    async fn call(&self, request: Request, action: RPCTypes, limit: Duration) -> Result<Reply, Rpc> {
-        self.check_target()?;
-        self.control.call(&request, limit).await.map_err(|e| self.error(action, e))
-    }
-
     fn pipeline(&mut self) -> &mut Pipeline<(Vote, SendStamp)> {
         self.pipeline.get_mut()
+    }
+}
+
+/// The member to which a link leads. It checks each answer before openraft gets it.
+#[derive(Clone)]
+pub(crate) struct Member {
+    id: NodeId,
+    endpoint: Endpoint,
+    control: Arc<Lane>,
+    network: PeerNetwork,
+}
+
+impl Member {
+    /// openraft's own time limits are only the times after which it logs a request as late. It still takes the
+    /// answer, so this waits longer.
+    async fn call(&self, request: Request, action: RPCTypes) -> Result<Reply, Rpc> {
+        self.check_not_reverted()?;
+        self.control
+            .call(&request, self.network.timing.answer_limit())
+            .await
+            .map_err(|e| self.error(action, e))
+    }
+
+    /// Sends `message`, a request for a vote or a pre-vote with the vote `vote`.
+    async fn ask_for_vote(&self, message: Request, vote: Vote) -> Result<VoteResponse<TypeConfig>, Rpc> {
+        // The winner's first entry needs a connection of its own, which takes longer than the election.
+        if self.network.contacts.round_trip(self.id).is_some_and(|round_trip| round_trip >= FAR) {
+            let address = self.network.addresses.of(self.id, &self.endpoint.peer);
+            self.network.spares.open(Arc::clone(&self.network.dial), self.id, address);
+        }
+        match self.call(message, RPCTypes::Vote).await? {
+            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
+            _ => Err(self.unexpected()),
+        }
     }
 
     fn error(&self, action: RPCTypes, error: CallError) -> Rpc {
         match error {
             CallError::TimedOut { after, .. } => {
-                Timeout { action, id: self.network.node, target: self.target, timeout: after }.into()
+                Timeout { action, id: self.network.node, target: self.id, timeout: after }.into()
             }
             // With `Unreachable`, openraft pauses before it retries. With a `NetworkError` it would
             // retry at once.
@@ -185,18 +229,34 @@ impl Link {
     }
 
     /// Reports a member that lost acknowledged entries as unreachable to openraft.
-    fn check_target(&self) -> Result<(), Rpc> {
-        if self.network.acknowledged.is_reverted(self.target) { Err(self.reverted()) } else { Ok(()) }
+    fn check_not_reverted(&self) -> Result<(), Rpc> {
+        if self.network.acknowledged.is_reverted(self.id) { Err(self.reverted()) } else { Ok(()) }
     }
 
     fn reverted(&self) -> Rpc {
-        let text = format!("node {} is fenced: it lost log entries that it had acknowledged", self.target);
+        let text = format!("node {} is fenced: it lost log entries that it had acknowledged", self.id);
         Unreachable::from_string(text).into()
+    }
+
+    /// Fails while this primary is silent. Entries and snapshots would renew the member's promise as heartbeats do.
+    fn check_not_silent(&self) -> Result<(), Rpc> {
+        if self.network.silent.load(Ordering::Relaxed) {
+            return Err(
+                Unreachable::from_string("the primary is silent, so that the others can elect").into()
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that this server may send the member a request as its primary.
+    fn check_may_lead(&self) -> Result<(), Rpc> {
+        self.check_not_reverted()?;
+        self.check_not_silent()
     }
 
     /// Checks the vote in a reply to a request with the vote `sent`. openraft adopts higher votes.
     fn check_vote(&self, sent: &Vote, got: &Vote) -> Result<(), Rpc> {
-        let checked = terms::check(sent.leader_id.term, got.leader_id.term, self.target);
+        let checked = terms::check(sent.leader_id.term, got.leader_id.term, self.id);
         checked.map_err(|cause| Unreachable::from_string(cause.to_string()).into())
     }
 
@@ -204,18 +264,24 @@ impl Link {
     fn examine(&self, vote: Vote, sent: SendStamp, answer: AppendResult<TypeConfig>) -> Appended {
         match answer {
             Err(AppendError::HigherVote(higher)) => self.check_vote(&vote, &higher)?,
-            Ok(Some(upto)) => self.network.acknowledged.note(self.target, vote, upto),
+            Ok(Some(upto)) => self.network.acknowledged.note(self.id, vote, upto),
             Err(AppendError::Conflict { log_id: lacks, .. })
-                if self.network.acknowledged.conflicts(self.target, vote, lacks) =>
+                if self.network.acknowledged.conflicts(self.id, vote, lacks) =>
             {
                 return Err(self.reverted());
             }
             _ => {}
         }
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
-            self.network.confirmations.note(self.target, vote.leader_id.term, sent);
+            self.note_accepted(vote, sent);
         }
         Ok(answer)
+    }
+
+    /// Records that the member has accepted `vote`, in its answer to the request with the stamp `sent`.
+    fn note_accepted(&self, vote: Vote, sent: SendStamp) {
+        self.network.contacts.note_accepted(self.id, vote.leader_id.term, sent.at.at);
+        self.network.confirmations.note(self.id, vote.leader_id.term, sent);
     }
 
     fn unexpected(&self) -> Rpc {
@@ -229,43 +295,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
     type SnapshotData = SnapshotHandle;
 
     /// Sends a heartbeat. Entries go through [`Self::stream_append`].
-    async fn append_entries(
-        &mut self,
-        mut request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Appended {
-        if self.network.silent.load(Ordering::Relaxed) {
-            return Err(Unreachable::from_string("heartbeats pause, so that the others can elect").into());
-        }
-        if self.network.quorum_lost.load(Ordering::Relaxed) {
-            // A heartbeat without a commit index means that there is no working primary. The member
-            // misses nothing, because nothing new is committed.
-            request.leader_commit = None;
-        }
-        let limit = option.hard_ttl();
-        // In a heartbeat, openraft sets `prev_log_id` to the last entry that the member
-        // acknowledged.
-        let vote = request.vote;
-        let acknowledged = request.prev_log_id;
-        let sent = self.network.confirmations.stamp();
-        match self.call(Request::Heartbeat(request.into()), RPCTypes::AppendEntries, limit).await? {
-            Reply::Heartbeat(HeartbeatReply::Conflict) => {
-                if let Some(lacks) = acknowledged {
-                    self.network.acknowledged.note(self.target, vote, lacks);
-                    self.network.acknowledged.conflicts(self.target, vote, lacks);
-                }
-                Err(self.reverted())
-            }
-            Reply::Heartbeat(HeartbeatReply::HigherVote(higher)) => {
-                self.check_vote(&vote, &higher)?;
-                Ok(Err(AppendError::HigherVote(higher)))
-            }
-            Reply::Heartbeat(HeartbeatReply::Success | HeartbeatReply::PartialSuccess(_)) => {
-                self.network.confirmations.note(self.target, vote.leader_id.term, sent);
-                Ok(Ok(acknowledged))
-            }
-            _ => Err(self.unexpected()),
-        }
+    async fn append_entries(&mut self, request: AppendEntriesRequest<TypeConfig>, _: RPCOption) -> Appended {
+        self.heartbeats.get_or_insert_default().send(&self.member, request).await
     }
 
     fn stream_append<'s, S>(
@@ -276,11 +307,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        if self.heartbeats {
+        if self.heartbeats.is_some() {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            if let Err(error) = self.check_target() {
+            if let Err(error) = self.member.check_may_lead() {
                 // openraft pauses after an error only while it produces a request. Without this, it
                 // would retry in a busy loop until the member is removed.
                 input.next().await;
@@ -293,42 +324,41 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
+        let Member { id, network, .. } = &self.member;
         let vote = request.vote;
-        *self.network.votes_due.lock() = Some(Instant::now() + option.hard_ttl());
-        match self.call(Request::Vote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
-            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
-            _ => Err(self.unexpected()),
-        }
+        network.awaited_votes.lock().insert(*id, vote.leader_id.term);
+        let response = self.member.ask_for_vote(Request::Vote(request.into()), vote).await;
+        network.awaited_votes.lock().retain(|voter, term| (voter, *term) != (id, vote.leader_id.term));
+        response
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
-        // openraft's election timeout includes the sync of the candidate's own vote. After a slow sync,
-        // it would give up each election at the moment that it asks for the votes.
-        if self.network.votes_due.lock().is_some_and(|due| Instant::now() < due) {
-            return Err(Unreachable::from_string("this server still waits for votes").into());
+        // The member may be syncing its vote. Its pre-vote would overtake that, and end an election that is won.
+        if self.member.network.awaited_votes.lock().contains_key(&self.member.id) {
+            return Err(Unreachable::from_string("this server still waits for the member's vote").into());
         }
         let vote = request.vote;
-        match self.call(Request::PreVote(request.into()), RPCTypes::Vote, option.hard_ttl()).await? {
-            Reply::Vote(reply) => self.check_vote(&vote, &reply.vote).map(|()| reply.into()),
-            _ => Err(self.unexpected()),
+        let response = self.member.ask_for_vote(Request::PreVote(request.into()), vote).await?;
+        if response.vote_granted && *self.member.network.wanted_term.lock() != Some(vote.leader_id.term) {
+            return Err(Unreachable::from_string("this server no longer wants to stand in that term").into());
         }
+        Ok(response)
     }
 
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Rpc> {
-        let limit = option.hard_ttl();
-        match self.call(Request::TransferLeader(request.into()), RPCTypes::TransferLeader, limit).await? {
+        match self.member.call(Request::TransferLeader(request.into()), RPCTypes::TransferLeader).await? {
             Reply::TransferLeader(reply) => Ok(reply.into()),
-            _ => Err(self.unexpected()),
+            _ => Err(self.member.unexpected()),
         }
     }
 
@@ -340,25 +370,26 @@ impl RaftNetworkV2<TypeConfig> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         standby::leave().await;
-        self.check_target().map_err(streaming)?;
+        let member = &self.member;
+        member.check_may_lead().map_err(streaming)?;
         let mut cancel = pin!(cancel);
         let answer = tokio::select! {
             biased;
             closed = &mut cancel => return Err(closed.into()),
             sent = async {
                 match &snapshot.snapshot {
-                    SnapshotHandle::Flush(state) => self.send_snapshot(vote, state, Request::Snapshot).await,
+                    SnapshotHandle::Flush(state) => member.send_snapshot(vote, state, Request::Snapshot).await,
                     SnapshotHandle::Received(_) => {
                         Err(Unreachable::from_string("a snapshot that was received cannot be sent on").into())
                     }
                 }
             } => sent?,
         };
-        self.check_vote(&vote, &answer.vote).map_err(streaming)?;
+        member.check_vote(&vote, &answer.vote).map_err(streaming)?;
         if let Some(upto) = snapshot.meta.last_log_id
             && answer.vote == vote
         {
-            self.network.acknowledged.note(self.target, vote, upto);
+            member.network.acknowledged.note(member.id, vote, upto);
         }
         Ok(answer)
     }

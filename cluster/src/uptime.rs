@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 use quorate_service::Millis;
 use tokio::time::Instant;
 
+use crate::transport::ANSWER_LIMIT;
+
 /// The uptime of the latest term that this server has led.
 pub(crate) struct UptimeClock {
     grace: Duration,
@@ -31,6 +33,8 @@ struct State {
     in_flight: usize,
     /// Since when there are entries in flight, and none of them was finished.
     waiting_since: Option<Instant>,
+    /// How long the last two entries have taken.
+    entry_times: [Duration; 2],
 }
 
 struct Reading {
@@ -54,7 +58,10 @@ pub(crate) struct Times {
 }
 
 /// An entry in flight. Drop it when the entry is applied or has failed.
-pub(crate) struct InFlight<'a>(&'a UptimeClock);
+pub(crate) struct InFlight<'a> {
+    clock: &'a UptimeClock,
+    begun: Instant,
+}
 
 impl UptimeClock {
     pub(crate) fn new(grace: Duration) -> Self {
@@ -89,13 +96,22 @@ impl UptimeClock {
     }
 
     /// Records that the primary accepts writes, and that a majority answered it `silence` ago. Entries
-    /// that wait longer than that make the evidence older.
+    /// that wait longer than usual make the evidence older.
     pub(crate) fn confirm(&self, term: u64, logged: Millis, silence: Duration) {
         let mut state = self.state.lock();
-        let age = state.waiting_since.map_or(silence, |since| since.elapsed().max(silence));
+        let waited = state.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let age = waited.saturating_sub(self.slowness(&state)).max(silence);
         let reading = state.read(term, logged);
         reading.runs_until = reading.runs_until.max(reading.at + self.grace.saturating_sub(age));
         reading.is_checked = true;
+    }
+
+    /// The wait of an entry that is no sign of an outage. A cluster with slow disks or links still commits
+    /// renewals, so its leases must expire on time. On fast ones, the grace covers it.
+    fn slowness(&self, state: &State) -> Duration {
+        let [last, earlier] = state.entry_times;
+        // An entry may have to wait for a sync that has just begun.
+        (2 * last.min(earlier)).min(ANSWER_LIMIT).saturating_sub(self.grace / 2)
     }
 
     /// Records that an entry is proposed.
@@ -103,13 +119,14 @@ impl UptimeClock {
         let mut state = self.state.lock();
         state.in_flight += 1;
         state.waiting_since.get_or_insert_with(Instant::now);
-        InFlight(self)
+        InFlight { clock: self, begun: Instant::now() }
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.clock.state.lock();
+        state.entry_times = [self.begun.elapsed(), state.entry_times[0]];
         state.in_flight -= 1;
         // Under load there is always an old entry in flight. What counts is that entries finish.
         state.waiting_since = (state.in_flight > 0).then(Instant::now);

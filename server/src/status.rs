@@ -41,6 +41,7 @@ pub(crate) fn own_status(
         services: services.map(|service| (service.name().to_owned(), service.version())).collect(),
         seeking: seeking(node),
         insecure,
+        election_timeout_ms: Some(node.election_timeout().as_millis() as u64),
         last_log_term: node.state().log().mark().last.as_ref().map(term_of),
         predecessor: predecessor.map(|old| Predecessor {
             cluster_id: old.cluster_id,

@@ -15,7 +15,7 @@ thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// Seeds all random numbers that openraft uses on this thread, such as election timeouts. For
+/// Seeds the random numbers of this runtime on this thread, such as election timeouts. For
 /// simulations, which run all servers on one thread.
 pub fn seed_thread(seed: u64) {
     SEEDED.set(Some(SmallRng::seed_from_u64(seed)));

@@ -65,7 +65,7 @@ pub use self::directory::copy_mark::CopyMark;
 pub use self::directory::join::{JoinError, parse_cluster_id};
 pub use self::directory::open::StartError;
 use self::events::primary::Handover;
-pub use self::options::{LOG_KEEP, NodeOptions, Timing};
+pub use self::options::{LOG_KEEP, NodeOptions};
 use self::parts::Parts;
 pub use self::peers::moves::Relocation;
 pub use self::reports::log_view::{LogPage, LoggedDelta};
@@ -82,12 +82,13 @@ pub use self::requests::proposer::turn::{Submitted, Turn};
 pub use self::requests::reader::{ReadLevel, ReadPoint};
 pub use self::requests::scripts::ScriptRunner;
 pub use self::shared::core::CAUGHT_UP;
-use self::shared::lanes::ASK;
 pub use self::shared::missing_members::MissingMember;
 use crate::clock::Clock;
+use crate::contacts::SHORT_PATIENCE;
 use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
 use crate::message::{MembersReply, MembersRequest, Stamp};
+pub use crate::timing::Timing;
 
 /// Time limit for the check, after a failure, whether the node's files are missing.
 const PRESENCE_LIMIT: Duration = Duration::from_secs(2);
@@ -139,7 +140,7 @@ impl Node {
     }
 
     /// Transfers leadership to another server, if this one leads and another can take over within
-    /// `limit`.
+    /// `limit`. Slow links and disks get up to twice that.
     pub async fn hand_over(&self, limit: Duration) {
         self.parts.consensus.leadership.hand_over(limit).await;
     }
@@ -261,8 +262,10 @@ impl Node {
         let command = SystemCommand::Set { name: name.to_owned(), value: value.to_owned() };
         let revision = self.apply_system(&[command], deadline.into()).await?;
         // The revision of the settings shows whether the value is new, once it is applied here.
-        let is_applied =
-            self.await_entry_after(revision.saturating_sub(1), Instant::now() + ASK).await.is_ok();
+        let is_applied = self
+            .await_entry_after(revision.saturating_sub(1), Instant::now() + self.patience(SHORT_PATIENCE))
+            .await
+            .is_ok();
         if !(is_applied && settings(&self.parts.state).is_ok_and(|now| now.revision < revision)) {
             self.parts.events.journal.record_setting(revision, name, value);
         }
@@ -469,6 +472,11 @@ impl Node {
     /// Returns the heartbeat interval and the election timeouts.
     pub fn timing(&self) -> Timing {
         self.parts.core.timing
+    }
+
+    /// Returns the election timeout in force: the silence of the primary after which this server starts an election.
+    pub fn election_timeout(&self) -> Duration {
+        self.parts.consensus.campaign.timeout()
     }
 
     /// Reads this server's wall clock.

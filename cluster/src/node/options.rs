@@ -12,43 +12,13 @@ use quorate_storage::raft_types::NodeInfo;
 use quorate_tls::{ClusterSecret, JoinToken};
 
 use crate::clock::Clock;
+use crate::timing::Timing;
 use crate::transport::tls::Handshakes;
 use crate::transport::{Dial, Listen};
 
 /// Default number of log entries that are kept after a flush, for followers that lag and for people
 /// who read the log.
 pub const LOG_KEEP: u64 = 10_000;
-
-/// The intervals that determine how fast failures are noticed.
-#[derive(Debug, Clone, Copy)]
-pub struct Timing {
-    /// The interval between heartbeats.
-    pub heartbeat: Duration,
-    /// The election timeout, minimum and maximum. A follower starts an election when it has not
-    /// heard the primary for the maximum (the lease) plus a random time between the two.
-    pub election: (Duration, Duration),
-}
-
-impl Default for Timing {
-    /// docs/book/src/performance.md has the failover time with these values.
-    fn default() -> Self {
-        let ms = Duration::from_millis;
-        Self { heartbeat: ms(100), election: (ms(150), ms(300)) }
-    }
-}
-
-impl Timing {
-    /// A server that was heard within this time counts as alive.
-    pub fn recent(&self) -> Duration {
-        (self.election.1 * 3).max(Duration::from_secs(1))
-    }
-
-    /// The interval at which the standby thread expects a sign of the main thread. A primary and a
-    /// follower may each lose two of them, and a heartbeat must still renew the lease.
-    pub(super) fn pulse(&self) -> Duration {
-        (self.election.1 / 12).clamp(Duration::from_millis(5), Duration::from_millis(100))
-    }
-}
 
 /// The options of [`Node::start`](super::Node::start).
 pub struct NodeOptions {
@@ -99,12 +69,11 @@ impl NodeOptions {
         let config = openraft::Config {
             cluster_name: cluster.to_owned(),
             heartbeat_interval: ms(timing.heartbeat),
+            // `campaign` starts the elections, because its timeout adapts.
+            enable_elect: false,
             election_timeout_min: ms(timing.election.0),
-            election_timeout_max: ms(timing.election.1),
-            enable_pre_vote: Some(true),
-            // Otherwise a primary that can send but not receive would keep the others from electing
-            // one that works.
-            quorum_loss_probe_interval: Some(ms(timing.election.1) * 2),
+            // This is openraft's lease: a follower refuses votes for that long.
+            election_timeout_max: ms(timing.promise()),
             // A restarted primary may be fenced or a witness, so it waits like any other server.
             enable_leader_restore: Some(false),
             // `periodic` triggers the flushes, because it knows which rows are dirty.

@@ -11,6 +11,7 @@ use quorate_storage::state_machine::State;
 use quorate_tls::Keyring;
 use tokio::sync::watch;
 
+use super::consensus::campaign::Campaign;
 use super::consensus::fencing::Fencing;
 use super::consensus::follower::Follower;
 use super::consensus::leadership::Leadership;
@@ -210,6 +211,7 @@ impl Requests {
 }
 
 pub(super) struct Consensus {
+    pub(super) campaign: Arc<Campaign>,
     pub(super) fencing: Arc<Fencing>,
     pub(super) follower: Follower,
     pub(super) leadership: Arc<Leadership>,
@@ -226,12 +228,14 @@ impl Consensus {
             lanes.clone(),
             options.dir.clone(),
         ));
+        let campaign = Arc::new(Campaign::new(core.clone(), lifecycle.clone(), lanes.clone(), state.clone()));
         let follower = Follower::new(
             core.clone(),
             lifecycle.clone(),
             state.clone(),
             requests.admission.clone(),
             fencing.clone(),
+            campaign.clone(),
             events.journal.clone(),
         );
         let succession = Succession {
@@ -246,9 +250,10 @@ impl Consensus {
             lanes: lanes.clone(),
             admission: requests.admission.clone(),
             fencing: fencing.clone(),
+            campaign: campaign.clone(),
             reports: peers.reports.clone(),
         });
-        Self { fencing, follower, leadership, succession }
+        Self { campaign, fencing, follower, leadership, succession }
     }
 }
 

@@ -20,10 +20,8 @@ use crate::message::{Found, Hello, Reply, Request};
 use crate::transport::lane::CallError;
 use crate::transport::server::Handler;
 
-/// Time limit for a forwarded request.
+/// Time limit for a forwarded request, and for passing one on to the primary.
 const LIMIT: Duration = Duration::from_secs(10);
-/// Time limit for passing a request on to the primary.
-const PASS_ON: Duration = Duration::from_secs(4);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -253,15 +251,22 @@ impl PeerHandler {
         let Some((id, info)) = leader.and_then(|id| Some((id, core.member(id)?))) else {
             return Err(core.no_primary());
         };
-        let lane = self.node.parts.lanes.to(id, &info);
+        let lanes = &self.node.parts.lanes;
         // This server may not know of its removal yet. The caller would take the refusal for its own, and stop.
         if self.node.keyring().is_some()
-            && let Err(error) = lane.call(&Request::Clock, PASS_ON).await
+            && let Err(error) = lanes.ask(id, &info, &Request::Clock).await
         {
             let text = format!("{} cannot pass the request on to the primary: {error}", core.info.name);
             return Err(NodeError::not_applied(Code::NoPrimary, text));
         }
-        match lane.call(&request, PASS_ON).await {
+        let answer = tokio::select! {
+            biased;
+            answer = async { lanes.to(id, &info).call(&request, LIMIT).await } => answer,
+            () = core.succeeded(id) => {
+                return Err(NodeError::unknown(Code::NoPrimary, "the primary was replaced before it answered"));
+            }
+        };
+        match answer {
             Ok(reply) => Ok(reply),
             // Another server has the primary's address. Do not return its answer, because the
             // caller would think that it concerns this server.

@@ -83,7 +83,7 @@ async fn connect(
             .await
             .map_err(|e| StartError::Raft(format!("cannot start its standby thread: {e}")))?,
     };
-    Ok(PeerNetwork::new(dial, cluster, identity.node_id, standby, options.clock.clone()))
+    Ok(PeerNetwork::new(dial, cluster, identity.node_id, standby, options.clock.clone(), options.timing))
 }
 
 /// Applies the committed entries. Only then does the state show whether the cluster is secured.

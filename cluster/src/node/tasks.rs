@@ -91,7 +91,7 @@ impl Node {
     /// Starts the tasks that find the other members, and that report this one to them.
     fn watch_members(&self) {
         let Parts { core, lanes, lifecycle, state, peers, consensus, members, .. } = &*self.parts;
-        lifecycle.run("watching peers", reachability::watch(core.clone(), lanes.clone()));
+        lifecycle.run("watching peers", reachability::watch(core.clone()));
         lifecycle.run("recording absent servers", members.membership.absences.clone().watch());
         lifecycle.run("asking about unknown senders", senders::run(peers.senders.clone()));
         lifecycle.run("finding members", member_search::run(peers.search.clone()));
@@ -161,13 +161,21 @@ impl Node {
             admission: admission.clone(),
             capacity: capacity.clone(),
             leadership: self.parts.consensus.leadership.clone(),
+            campaign: self.parts.consensus.campaign.clone(),
             journal: self.parts.events.journal.clone(),
             reports: peers.reports.clone(),
             gauges: gauges.clone(),
             decision: self.parts.decision.clone(),
         };
         lifecycle.cover("acting on the health", monitor.run());
-        let exchange = exchange::run(core.clone(), lanes.clone(), peers.reports.clone(), decisions.clone());
+        lifecycle.cover("starting elections", self.parts.consensus.campaign.clone().run(decisions.clone()));
+        let exchange = exchange::run(
+            core.clone(),
+            lanes.clone(),
+            state.clone(),
+            peers.reports.clone(),
+            decisions.clone(),
+        );
         lifecycle.cover("fetching health reports", exchange);
         let measuring =
             gauges.measure(core.clone(), state.clone(), admission.clone(), proposer.clone(), decisions);

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_storage::raft_types::NodeId;
 
+use super::spares::Spares;
 use crate::transport::{self, Dial};
 
 /// The current addresses of the members.
@@ -61,6 +62,7 @@ impl Addresses {
 pub(super) struct DialMember {
     pub(super) dial: Arc<dyn Dial>,
     pub(super) addresses: Addresses,
+    pub(super) spares: Spares,
     pub(super) id: NodeId,
 }
 
@@ -75,7 +77,12 @@ impl Dial for DialMember {
         id: NodeId,
     ) -> BoxFuture<'a, io::Result<Box<dyn transport::Stream>>> {
         let now = self.addresses.of_link(self.id, peer);
-        Box::pin(async move { self.dial.dial_node(&now, id).await })
+        Box::pin(async move {
+            match self.spares.take(self.id, &now).await {
+                Some(stream) => Ok(stream),
+                None => self.dial.dial_node(&now, id).await,
+            }
+        })
     }
 }
 

@@ -40,8 +40,8 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     pub(super) fn new(link: &'a mut Link, requests: S) -> Box<Self> {
         // openraft drops a stream at its first conflict, and must not get the other replies.
         link.pipeline().abandon();
-        let mut laggards = link.network.laggards.subscribe();
-        let target = link.target;
+        let mut laggards = link.member.network.laggards.subscribe();
+        let target = link.member.id;
         let lags = Box::pin(async move {
             while laggards.changed().await.is_ok() && !laggards.borrow().contains(&target) {}
         });
@@ -55,9 +55,9 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
             // openraft does not notice if its task panics: the peer would never get entries again.
             let reply = match AssertUnwindSafe(replication.next_reply()).catch_unwind().await {
                 Ok(Ok(reply)) => reply?,
-                Ok(Err(error)) => Err(replication.link.error(RPCTypes::AppendEntries, error)),
+                Ok(Err(error)) => Err(replication.link.member.error(RPCTypes::AppendEntries, error)),
                 Err(panic) => {
-                    let peer = &replication.link.endpoint.peer;
+                    let peer = &replication.link.member.endpoint.peer;
                     let cause = panic_text(&*panic);
                     tracing::error!(peer, cause, "replication panicked, retrying");
                     Err(Unreachable::from_string(cause).into())
@@ -85,7 +85,7 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
                 }
                 reply = pipeline.advance() => match reply? {
                     Some(((vote, sent), reply)) => {
-                        return Ok(Some(self.link.examine(vote, sent, reply.into())));
+                        return Ok(Some(self.link.member.examine(vote, sent, reply.into())));
                     }
                     None => None,
                 },
@@ -95,8 +95,14 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
             if let Some(request) = request {
                 // The log's reader skips purged entries, and a gap would stop the peer.
                 if !is_contiguous(&request) {
-                    tracing::warn!(to = self.link.target, "entries were purged during replication, retrying");
+                    tracing::warn!(
+                        to = self.link.member.id,
+                        "entries were purged during replication, retrying"
+                    );
                     return Ok(Some(Err(Unreachable::from_string("the entries have a gap").into())));
+                }
+                if let Err(error) = self.link.member.check_not_silent() {
+                    return Ok(Some(Err(error)));
                 }
                 self.send(request).await?;
             }
@@ -119,7 +125,7 @@ impl<'a, S: Stream<Item = Request> + Send + Unpin + 'a> Replication<'a, S> {
     async fn send(&mut self, request: Request) -> Result<(), CallError> {
         let vote = request.vote;
         assert!(vote.is_committed(), "entries are sent with the vote {vote}, which has not won");
-        let stamp = self.link.network.confirmations.stamp();
+        let stamp = self.link.member.network.confirmations.stamp();
         self.link.pipeline().send(request.into(), (vote, stamp)).await
     }
 }
@@ -163,6 +169,7 @@ mod tests {
             1,
             Default::default(),
             Arc::new(crate::clock::SystemClock),
+            Default::default(),
         )
         .link(2, &NodeInfo::default(), false)
     }

@@ -1,4 +1,4 @@
-//! Sends a snapshot file over a link, in pieces.
+//! Sends a snapshot file to a member, in pieces.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use quorate_storage::fs::Open;
 use quorate_storage::raft_types::{TypeConfig, Vote};
 use quorate_storage::state_machine::State;
 
-use super::{Link, streaming};
+use super::{Member, streaming};
 use crate::error::Code;
 use crate::message::{Reply, Request, SnapshotChunk};
 use crate::transport::lane::{CallError, Lane};
@@ -36,14 +36,14 @@ pub(crate) fn snapshot_limit(bytes: u64) -> Duration {
     INSTALL_TIMEOUT + Duration::from_secs(bytes / INSTALL_BYTES_PER_SECOND)
 }
 
-impl Link {
+impl Member {
     /// Asks whether the peer has room for a snapshot of `bytes` bytes, and pauses if it has not.
     async fn offer(&self, lane: &Lane, bytes: u64) -> Result<bool, StreamingError<TypeConfig>> {
         let reply = lane.call(&Request::Offer(bytes), CHUNK_TIMEOUT).await;
         if let Err(CallError::Peer(e)) = &reply
             && e.code == Code::DiskFull
         {
-            tracing::warn!(to = self.target, error = %e, "snapshot rejected");
+            tracing::warn!(to = self.id, error = %e, "snapshot rejected");
             tokio::time::sleep(NO_ROOM_PAUSE).await;
             return Ok(false);
         }
@@ -74,9 +74,9 @@ impl Link {
         let written = state.snapshot_file().await;
         if let Err(e) = &written {
             if e.kind() == io::ErrorKind::StorageFull {
-                tracing::warn!(to = self.target, error = %e, "no room to write a snapshot, retrying");
+                tracing::warn!(to = self.id, error = %e, "no room to write a snapshot, retrying");
             } else {
-                tracing::warn!(to = self.target, error = %e, "cannot write a snapshot, retrying");
+                tracing::warn!(to = self.id, error = %e, "cannot write a snapshot, retrying");
             }
             tokio::time::sleep(NO_ROOM_PAUSE).await;
         }
@@ -98,7 +98,7 @@ impl Link {
             }
             return Err(no_room().into());
         }
-        tracing::info!(to = self.target, revision = meta.revision, bytes = size, "sending snapshot");
+        tracing::info!(to = self.id, revision = meta.revision, bytes = size, "sending snapshot");
         // The node id keeps transfers from different primaries apart.
         let transfer =
             self.network.node << 32 | TRANSFERS.fetch_add(1, Ordering::Relaxed) & u64::from(u32::MAX);
@@ -121,7 +121,7 @@ impl Link {
             {
                 // The receiver may be out of file descriptors, for example. Pause, because each
                 // attempt reads all rows, and log it, because openraft does not.
-                tracing::warn!(to = self.target, error = %e, "snapshot rejected");
+                tracing::warn!(to = self.id, error = %e, "snapshot rejected");
                 tokio::time::sleep(NO_ROOM_PAUSE).await;
             }
             if last && matches!(&reply, Err(CallError::Peer(e)) if e.code != Code::DiskFull) {

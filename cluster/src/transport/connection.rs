@@ -26,6 +26,8 @@ pub enum CallError {
         peer: String,
         /// The error of the connection.
         cause: String,
+        /// The kind of that error.
+        kind: io::ErrorKind,
     },
     /// The connection broke before the reply. The peer may have received the request.
     #[error("the connection to {peer} broke: {cause}")]
@@ -92,7 +94,8 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Opens a connection. Its requests must have ids from 1 on.
     pub(super) async fn connect(&self) -> Result<Connection, CallError> {
-        let stream = self.dial.dial_node(&self.peer, self.route.to).await.map_err(|e| self.unreachable(e))?;
+        let stream =
+            self.dial.dial_node(&self.peer, self.route.to).await.map_err(|e| self.unreachable(&e))?;
         let (reader, writer) = tokio::io::split(stream);
         let reader = FrameReader::new(reader).for_cluster(self.route.cluster);
         let mut writer = FrameWriter::new(writer);
@@ -109,8 +112,8 @@ impl Endpoint {
         Ok(reply?)
     }
 
-    pub(super) fn unreachable(&self, cause: impl ToString) -> CallError {
-        CallError::Unreachable { peer: self.peer.clone(), cause: cause.to_string() }
+    pub(super) fn unreachable(&self, error: &io::Error) -> CallError {
+        CallError::Unreachable { peer: self.peer.clone(), cause: error.to_string(), kind: error.kind() }
     }
 
     pub(super) fn lost(&self, cause: impl ToString) -> CallError {

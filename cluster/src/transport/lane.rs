@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use quorate_storage::task::panic_text;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::Dial;
 pub use super::connection::{AskError, CallError};
 use super::connection::{Connection, Endpoint};
 use super::frame::{Frame, Kind, Route};
+use super::{ANSWER_LIMIT, Dial};
 use crate::error::Code;
 use crate::message::{Hello, Reply, Request, encode_request};
 
@@ -27,7 +28,7 @@ use crate::message::{Hello, Reply, Request, encode_request};
 const MAX_WAITING: usize = 4096;
 /// If a call ends without a reply and the connection has been silent for this long, the lane closes
 /// the connection.
-const SILENT: Duration = Duration::from_millis(1500);
+const SILENT: Duration = ANSWER_LIMIT;
 /// A connection that has been silent for this long gets a ping, within twice this time. A peer that is
 /// only busy answers it, and so keeps the connection and its calls.
 const QUIET: Duration = Duration::from_millis(500);
@@ -130,7 +131,8 @@ impl Lane {
         let frame = Frame { kind, id, route: endpoint.route, content: encode_request(request).into() };
         let (reply, receiver) = oneshot::channel();
         let sent = self.outbox.try_send(Outgoing { frame, reply });
-        sent.map_err(|_| endpoint.unreachable(format!("{MAX_WAITING} requests are waiting already")))?;
+        let is_full = |_| io::Error::other(format!("{MAX_WAITING} requests are waiting already"));
+        sent.map_err(is_full).map_err(|error| endpoint.unreachable(&error))?;
         Ok(PendingReply { shared: Arc::clone(&self.shared), reply: receiver })
     }
 }

@@ -28,15 +28,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_resolver::{Resolver, host_of};
 use quorate_storage::raft_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use self::socket::Socket;
 
-/// Time limit for a connection attempt.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// An answer of a peer counts if it arrives within this time: on a connection attempt, a vote, a heartbeat or
+/// entries.
+pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+/// Time limit for the look-up of a name, and the time after which a further connection attempt begins.
+const CONNECT_STEP: Duration = Duration::from_millis(500);
 
 /// A connection to a peer.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -90,6 +95,27 @@ impl Listen for TcpListener {
     }
 }
 
+/// Returns the result of the first `attempt` to connect that ends, within [`ANSWER_LIMIT`].
+///
+/// A further attempt begins twice a second, while the earlier ones continue. A single long attempt would notice
+/// late that a partition has healed, because TCP backs off. A single short one would never reach a distant peer.
+///
+/// # Errors
+/// That of the attempt, or `TimedOut`.
+pub async fn connect_patiently<T, F>(attempt: impl Fn() -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let mut attempts = FuturesUnordered::new();
+    for _ in 0..ANSWER_LIMIT.as_millis() / CONNECT_STEP.as_millis() {
+        attempts.push(attempt());
+        if let Ok(Some(result)) = timeout(CONNECT_STEP, attempts.next()).await {
+            return result;
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
 /// Connects over plain TCP.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpDial;
@@ -101,7 +127,7 @@ impl Dial for TcpDial {
 
     fn resolve<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
-            match tokio::time::timeout(CONNECT_TIMEOUT, Resolver::system().socket_addresses(peer)).await {
+            match timeout(CONNECT_STEP, Resolver::system().socket_addresses(peer)).await {
                 Ok(Ok(found)) if found.len() > 1 => found.iter().map(SocketAddr::to_string).collect(),
                 // If the lookup failed, the connection attempt reports why.
                 _ => vec![peer.to_owned()],
@@ -114,8 +140,8 @@ impl Dial for TcpDial {
             let resolver = Resolver::system();
             // If the name has no address yet, that is the cause.
             let late = |_| resolver.cached(host_of(peer)).err().unwrap_or(io::ErrorKind::TimedOut.into());
-            let stream =
-                tokio::time::timeout(CONNECT_TIMEOUT, resolver.connect(peer)).await.map_err(late)??;
+            let addresses = timeout(CONNECT_STEP, resolver.socket_addresses(peer)).await.map_err(late)??;
+            let stream = connect_patiently(|| TcpStream::connect(&*addresses)).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(Socket::new(stream)) as Box<dyn Stream>)
         })

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::ANSWER_LIMIT;
 use super::connection::{CallError, Connection, Endpoint};
 use super::frame::Kind;
 use crate::message::raft::{Append, AppendReply};
@@ -21,7 +22,7 @@ pub(super) const IN_FLIGHT: usize = 64;
 const IN_FLIGHT_BYTES: usize = 8 << 20;
 /// A peer that answers no append for this long is presumed unreachable. The limit is longer than a
 /// slow disk's sync.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPLY_TIMEOUT: Duration = ANSWER_LIMIT;
 /// A large append gets a second more for each part of this size, so that it can pass a slow link.
 const SLOWEST_BYTES_PER_SECOND: usize = 256 << 10;
 

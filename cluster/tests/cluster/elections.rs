@@ -35,6 +35,8 @@ async fn a_candidate_wins_although_its_sync_takes_longer_than_an_election() {
     cluster.node(&old).propose(tally::add("hits"), within(5000)).await.unwrap();
     cluster.disk(&slow).sim().set_sync_time(Part::Log, Duration::from_secs(3));
     cluster.kill(&old).await;
+    // Otherwise the entry would arrive when the link heals.
+    cluster.net.reset(&old, &behind);
     cluster.net.heal();
     eventually("the slow server leads", async || cluster.node(&slow).is_primary()).await;
     cluster.disk(&slow).sim().heal();

@@ -46,4 +46,5 @@ mod space;
 mod syncs;
 mod time;
 mod uptime;
+mod weather;
 mod witness;

@@ -98,7 +98,8 @@ async fn one_clock_that_is_ahead_never_moves_the_logged_time() {
         cluster.kill_each(["S2", "S3"]).await;
         tokio::time::sleep(Duration::from_secs(20)).await;
         cluster.start_each(["S2", "S3"]).await;
-        cluster.primary().await;
+        cluster.await_ready("S2").await;
+        cluster.await_ready("S3").await;
         check("an outage").await;
         cluster.finish().await;
     }

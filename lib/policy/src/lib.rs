@@ -53,6 +53,7 @@
 //! ```
 
 pub mod detect;
+pub mod elections;
 pub mod epochs;
 pub mod hashes;
 pub mod health;

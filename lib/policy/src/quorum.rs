@@ -2,11 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use smallvec::SmallVec;
+
 use crate::NodeId;
 
 /// How many of this many `voters` are a majority. Prefer [`Quorum`], unless only their number is known.
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
+}
+
+/// Like [`Quorum::reached`], for a caller that only borrows the sets. With up to eight voters, it allocates nothing.
+pub fn reached<T, V: Ord + Copy>(sets: &[BTreeSet<T>], value: impl Fn(&T) -> Option<V>) -> Option<V> {
+    let reached_in = |voters: &BTreeSet<T>| {
+        let mut values: SmallVec<[Option<V>; 8]> = voters.iter().map(&value).collect();
+        values.sort_unstable();
+        values[voters.len() - majority(voters.len())]
+    };
+    sets.iter().filter(|voters| !voters.is_empty()).map(reached_in).min()?
 }
 
 /// The voters of a cluster. While they change, there are several sets, and a quorum has a majority of each.
@@ -70,8 +82,7 @@ impl<T: Ord> Quorum<T> {
 
     /// The greatest value that a quorum has or exceeds; `None` if the voters with a value are no quorum.
     pub fn reached<V: Ord + Copy>(&self, value: impl Fn(&T) -> Option<V>) -> Option<V> {
-        let values = self.sets.iter().flatten().filter_map(&value);
-        values.filter(|least| self.is_met(|voter| value(voter) >= Some(*least))).max()
+        reached(&self.sets, value)
     }
 }
 

@@ -1299,6 +1299,12 @@ export interface components {
             insecure?: boolean;
             /**
              * Format: uint64
+             * @description The election timeout in force: after this many milliseconds without a heartbeat, the server starts an
+             *     election. It grows for ten minutes after a pause of a server or of the network.
+             */
+            election_timeout_ms: number | null;
+            /**
+             * Format: uint64
              * @description The term of the last entry in the server's log.
              */
             last_log_term: number | null;

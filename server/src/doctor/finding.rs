@@ -110,7 +110,7 @@ kinds! {
         code: "no_primary",
         severity: Severity::Error,
         title: "the voters answer, but have elected no primary, so writes fail",
-        cause: "An election is in progress, or the disks or the network are too slow for the election timeout.",
+        cause: "An election is in progress, or a round trip plus a sync takes over a second.",
         fix: "Wait a few seconds. `quorate cluster events` shows the elections.",
     };
 
@@ -415,13 +415,13 @@ kinds! {
         title: "the timeouts do not fit",
         cause: "They differ between servers, or are too short for the network. Both cause needless \
                 elections.",
-        fix: "Restart all servers with the same `--heartbeat TIME --election-timeout TIME`. The \
-                election timeout should be at least five round trips.",
+        fix: "Restart all servers with the same `--heartbeat TIME --election-timeout TIME`. Unless a round \
+                trip takes over a second, leave both out.",
     };
 
     pub const TIMEOUTS_OF_NODES: Kind = Kind {
-        fix: "Restart the nodes, one at a time, with the same QUORATE_HEARTBEAT and QUORATE_ELECTION_TIMEOUT. The \
-                election timeout should be at least five round trips.",
+        fix: "Restart the nodes, one at a time, with the same QUORATE_HEARTBEAT and QUORATE_ELECTION_TIMEOUT. \
+                Unless a round trip takes over a second, leave both out.",
         ..TIMEOUTS
     };
 

@@ -1,6 +1,7 @@
 //! Judges the facts about a running cluster. Each rule returns the evidence for one finding.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_api::checkup::{Checkup, Report};
 use quorate_api::cluster::MEMORY_FULL;
@@ -8,6 +9,7 @@ use quorate_api::doctor::{Finding, Severity};
 use quorate_api::panics::PanicCount;
 use quorate_api::status::{Role, ServerState};
 use quorate_api::version::ClusterVersion;
+use quorate_cluster::node::Timing;
 use quorate_machine::versions::{FIRST_RELEASE, OLDEST_SERVED};
 use quorate_policy::hashes::{DIFFER, disagreement, first_difference};
 use quorate_policy::health::Cause;
@@ -29,8 +31,6 @@ const MAX_FSYNC_US: u64 = 50_000;
 const MIN_BYTES_ABOVE_RESERVE: u64 = 512 << 20;
 const MIN_INODES: u64 = 1_000;
 const MIN_DESCRIPTORS: u64 = 500;
-/// An election timeout should last this many round trips.
-const MIN_ROUND_TRIPS: u64 = 5;
 const DAY_SECS: u64 = 24 * 3_600;
 /// Servers renew their certificates ten days before the end.
 const MIN_CERTIFICATE_SECS: u64 = 9 * DAY_SECS;
@@ -339,13 +339,15 @@ impl Facts {
 
     fn timeouts(&self) -> impl Iterator<Item = String> {
         let short = self.links().filter_map(|(from, to)| {
-            let (round_trip, timeout) = (to.round_trip_us? / 1_000, from.election_timeout_ms);
-            (round_trip > timeout / MIN_ROUND_TRIPS).then(|| {
-                format!(
-                    "a round trip from {} to {} takes {round_trip} ms; the election timeout is {timeout} ms",
-                    from.name, to.name
-                )
-            })
+            let round_trip = Duration::from_micros(to.round_trip_us?);
+            let timeout = Timing::needed_for(round_trip, Duration::from_millis(from.election_timeout_ms))?;
+            Some(format!(
+                "a round trip from {} to {} takes {} ms, which needs --election-timeout {}ms",
+                from.name,
+                to.name,
+                round_trip.as_millis(),
+                timeout.as_millis(),
+            ))
         });
         short.chain(disagreement(self.checkups().map(
             |Checkup { name, heartbeat_ms, election_timeout_ms, .. }| {

@@ -87,7 +87,7 @@ pub(super) async fn status(State(app): Shared, uri: Uri) -> Answer {
     if uri.query().unwrap_or_default().split('&').any(|pair| pair.split_once('=') == Some((CONFIRM, "true")))
     {
         // The status needs no quorum.
-        let _ = app.pipeline.confirm_primary(Instant::now() + CONFIRMATION).await;
+        let _ = app.pipeline.confirm_primary(Instant::now() + app.node.patience(CONFIRMATION)).await;
     }
     to_json(&own_status(&app.node, app.options.pid, app.options.incarnation, app.options.insecure)?)
 }
@@ -101,7 +101,7 @@ pub(super) async fn cluster(State(app): Shared) -> Answer {
 pub(super) async fn detailed_status(app: &App) -> Result<DetailedStatus, NodeError> {
     let view = async {
         match &app.options.view {
-            Some(view) => Some(view.get().await),
+            Some(view) => Some(view.get(&app.node).await),
             None => None,
         }
     };

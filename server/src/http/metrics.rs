@@ -71,6 +71,11 @@ fn add_replica(scrape: &mut Scrape, node: &Node, status: &NodeStatus) {
         status.leader.is_some(),
     );
     scrape.gauge("term", "Raft term", status.term);
+    scrape.add(
+        "election_timeout_seconds",
+        "Election timeout in force; it grows for ten minutes after a pause of a server or of the network",
+        ConstGauge::new(node.election_timeout().as_secs_f64()),
+    );
     scrape.gauge("revision", "Revision of the last applied command", status.revision);
     scrape.gauge("log_last_index", "Index of the last entry in the log", status.last_log);
     scrape.gauge("log_committed_index", "Index of the last committed entry", status.committed);
@@ -136,7 +141,7 @@ fn add_cluster(scrape: &mut Scrape, node: &Node, cluster: &DetailedStatus) {
     );
     scrape.gauges(
         "peer_round_trip_seconds",
-        "Time of the latest ping to the voter `peer`, if it has answered",
+        "Time of the latest heartbeat or ping to `peer`, if it answers",
         peers().filter_map(|(labels, peer)| Some((labels, peer.round_trip?.as_secs_f64()))),
     );
 }

@@ -68,7 +68,7 @@ pub(super) async fn measure(app: &App) -> Result<Report, ErrorResponse> {
     report.restore_error = report.restore_error.take().or_else(|| app.options.restore_check.flag_error());
     report.secret_error = app.options.restore_check.secret_error(&app.node).await;
     if let Some(view) = &app.options.view {
-        match view.managers().await {
+        match view.managers(&app.node).await {
             Ok(managers) => report.checkup.managers = Some(managers),
             Err(error) => report.checkup.detector_error = Some(error),
         }

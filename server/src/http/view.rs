@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_api::paths;
 use quorate_api::view::{Managers, View};
+use quorate_cluster::node::Node;
 use quorate_ports::client::{Client, chain};
 use quorate_ports::identity::Kind;
 use quorate_ports::probe::why;
@@ -31,17 +32,18 @@ impl ViewSource {
     ///
     /// # Errors
     /// A message if the detector does not answer.
-    pub(super) async fn get(&self) -> Result<View, String> {
-        self.fetch(paths::gfd::VIEW).await
+    pub(super) async fn get(&self, node: &Node) -> Result<View, String> {
+        self.fetch(node, paths::gfd::VIEW).await
     }
 
     /// Fetches the number of managers that follow the view. Fails like [`Self::get`].
-    pub(super) async fn managers(&self) -> Result<u64, String> {
-        self.fetch(paths::gfd::MANAGERS).await.map(|Managers { managers }| managers)
+    pub(super) async fn managers(&self, node: &Node) -> Result<u64, String> {
+        self.fetch(node, paths::gfd::MANAGERS).await.map(|Managers { managers }| managers)
     }
 
-    async fn fetch<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
-        match tokio::time::timeout(ASK, self.ask(path)).await {
+    async fn fetch<T: DeserializeOwned>(&self, node: &Node, path: &str) -> Result<T, String> {
+        let limit = node.patience(ASK);
+        match tokio::time::timeout(limit, self.ask(path)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => {
                 let error = format!(
@@ -49,7 +51,7 @@ impl ViewSource {
                     self.url,
                     chain(&error)
                 );
-                Err(why(&self.client, &self.url, Kind::Gfd, ASK, error).await)
+                Err(why(&self.client, &self.url, Kind::Gfd, limit, error).await)
             }
             Err(_) => Err(format!("the global fault detector at {} does not answer", self.url)),
         }

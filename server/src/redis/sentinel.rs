@@ -150,7 +150,7 @@ impl Sentinel {
 
     /// Returns the master and all members, if a primary confirms that it leads.
     async fn confirmed(&self) -> Option<(Member, Vec<Member>)> {
-        self.pipeline.confirm_primary(Instant::now() + PATIENCE).await.ok()?;
+        self.pipeline.confirm_primary(Instant::now() + self.pipeline.node().patience(PATIENCE)).await.ok()?;
         let members = self.members.current(Mode::Standalone).await;
         Some((self.master(&members)?.clone(), members))
     }

@@ -23,6 +23,8 @@ use crate::sometimes;
 pub(super) struct SyncProgress {
     /// The start time of the current sync.
     running: Mutex<Option<Instant>>,
+    /// The durations of the last two syncs.
+    durations: Mutex<[Duration; 2]>,
     /// The number of writes that are on disk, or the error that ended the log.
     pub(super) durable: watch::Sender<Result<u64, String>>,
     /// Notified when the log fails. Separate from `durable`, which changes with every sync.
@@ -38,6 +40,7 @@ impl SyncProgress {
     pub(super) fn new(mark: MarkFile, synced: LogMark) -> Arc<Self> {
         Arc::new(Self {
             running: Mutex::default(),
+            durations: Mutex::default(),
             durable: watch::Sender::new(Ok(0)),
             failing: Notify::new(),
             mark: Mutex::new(mark),
@@ -64,6 +67,17 @@ impl SyncProgress {
     /// The duration of the current sync so far.
     pub(super) fn sync_time(&self) -> Option<Duration> {
         self.running.lock().map(|begun| begun.elapsed())
+    }
+
+    /// The shorter of the last two syncs, so that a single stall does not count.
+    pub(super) fn usual_sync_time(&self) -> Duration {
+        let [last, earlier] = *self.durations.lock();
+        last.min(earlier)
+    }
+
+    fn note_duration(&self, duration: Duration) {
+        let mut durations = self.durations.lock();
+        *durations = [duration, durations[0]];
     }
 
     pub(super) fn synced(&self) -> MutexGuard<'_, LogMark> {
@@ -160,7 +174,9 @@ impl SyncCallback {
         }
         let begun = self.progress.running.lock().take();
         if let Some(begun) = begun {
-            self.progress.report(|observer| observer.synced(begun.elapsed()));
+            let duration = begun.elapsed();
+            self.progress.note_duration(duration);
+            self.progress.report(|observer| observer.synced(duration));
         }
         if let Some(log) = self.log.upgrade() {
             log.start_sync(&mut log.lock());

@@ -199,6 +199,11 @@ impl DeltaLog {
         self.inner.progress.sync_time()
     }
 
+    /// How long a sync takes at present. A single stall does not count.
+    pub fn usual_sync_time(&self) -> Duration {
+        self.inner.progress.usual_sync_time()
+    }
+
     /// From now on, reports to `observer` what this log and its state machine do. Only the first call
     /// has an effect.
     pub fn report_to(&self, observer: Arc<dyn Observer>) {
@@ -435,7 +440,13 @@ impl RaftLogStorage<TypeConfig> for DeltaLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let is_on_disk = self.synced().vote.is_some_and(|synced| synced.leader_id == vote.leader_id);
         self.write(None, |state| state.log.save_vote(*vote).map(Some))?;
+        // openraft saves a vote again when its candidate has won. Raft needs only the term and the candidate on
+        // disk, so that mark shares the sync of the winner's first entry. It saves a failover two syncs in a row.
+        if is_on_disk {
+            return Ok(());
+        }
         self.sync().await.map(|_| ())
     }
 

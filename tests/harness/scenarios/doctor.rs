@@ -123,7 +123,8 @@ async fn network() {
     let advice = finds(cluster, &["[unreachable]", "from S3 to S2"]).await;
     assert!(!advice.contains("cluster remove"), "the doctor offers to remove a server that runs");
     restart_with(cluster, "S3", "SEND_MS=40", "--heartbeat 50ms --election-timeout 150ms");
-    finds(cluster, &["[timeouts]", "a round trip from S3 to S1"]).await;
+    let advice = finds(cluster, &["[timeouts]", "--heartbeat 50ms"]).await;
+    assert!(!advice.contains("a round trip from"), "the doctor asks for tuning on a link that works");
 
     step!("A name server that hangs delays neither the doctor nor a stop");
     cluster.add("S4");

@@ -277,11 +277,12 @@ fn repeated(body: &str) -> Result<String, Box<dyn Error>> {
 
 /// Replaces everything that differs from run to run: addresses, hashes, times and random numbers.
 fn without_random_parts(text: &str) -> String {
-    static RANDOM_PARTS: LazyLock<[(Regex, &str); 13]> = LazyLock::new(|| {
+    static RANDOM_PARTS: LazyLock<[(Regex, &str); 14]> = LazyLock::new(|| {
         [
             (r"127\.0\.0\.1:\d{4,5}", "ADDRESS"),
             (r"\b[0-9a-f]{32}\b", "HASH"),
             (r#""authority":"[0-9a-f]{64}""#, r#""authority":_"#),
+            (r#""election_timeout_ms":\d+,"last_log_term""#, r#""election_timeout_ms":_,"last_log_term""#),
             (r#""to":"/[^"]*""#, r#""to":"DIR""#),
             (
                 concat!(

@@ -30,7 +30,7 @@ use crate::error::{Code, NodeError};
 use crate::failure::{Failure, FailureKind};
 use crate::message::{Evidence, Reply, Request, Reversion};
 use crate::node::shared::core::{Core, POLL};
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::node::shared::log_ids::show_log_id;
 use crate::sometimes;
@@ -41,8 +41,6 @@ use crate::transport::server::hex;
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a fenced member is asked again. It may have come back without its fence file.
 const FENCE_AGAIN: Duration = Duration::from_secs(2);
-/// Time limit for a fenced server to inform the primary before it exits.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that a fenced server then leaves for sending its last replies.
 const REPLY_GRACE: Duration = Duration::from_millis(200);
 
@@ -142,9 +140,10 @@ impl Fencing {
         let fence = self.mark(cause.clone(), false).await;
         let lifecycle = Arc::clone(&self.lifecycle);
         let lane = core.member(id).map(|info| self.lanes.to(id, &info));
+        let patience = core.contacts.patience_for(id);
         tokio::spawn(async move {
             if let Some(lane) = lane
-                && let Err(error) = lane.call(&Request::LostEntries(evidence), REPORT_TIMEOUT).await
+                && let Err(error) = lane.call(&Request::LostEntries(evidence), patience).await
             {
                 tracing::debug!(%error, "could not inform the primary that this server is fenced");
             }
@@ -239,11 +238,11 @@ impl Fencing {
     pub(crate) async fn reversions(&self) -> Vec<Reversion> {
         let asked = match self.core.leader() {
             Some(id) if id == self.core.id => return self.own_reversions(),
-            Some(id) => self.core.member(id).map(|info| self.lanes.to(id, &info)),
+            Some(id) => self.core.member(id).map(|info| (id, info)),
             None => None,
         };
-        let Some(lane) = asked else { return Vec::new() };
-        match lane.call(&Request::Reversions, ASK).await {
+        let Some((id, info)) = asked else { return Vec::new() };
+        match self.lanes.ask(id, &info, &Request::Reversions).await {
             Ok(Reply::Reversions(reversions)) => reversions,
             _ => Vec::new(),
         }

@@ -3,20 +3,24 @@
 //! Each request is checked before openraft gets it, because openraft assumes that no server has
 //! lost data.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::stream::{BoxStream, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use quorate_standby as standby;
 use quorate_storage::raft_types::{LogId, Payload, SnapshotMeta, TypeConfig, Vote, term_of};
 use quorate_storage::state_machine::{INCOMING, SnapshotHandle, State};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
+use super::campaign::Campaign;
 use super::fencing::Fencing;
 use super::snapshot_receiver;
 use crate::error::{Code, NodeError};
@@ -37,6 +41,7 @@ pub(crate) struct Follower {
     state: State,
     admission: Arc<Admission>,
     fencing: Arc<Fencing>,
+    campaign: Arc<Campaign>,
     journal: Arc<Journal>,
     /// The number of transfers of leadership that a primary has announced to this server.
     transfers: AtomicU64,
@@ -52,6 +57,7 @@ impl Follower {
         state: State,
         admission: Arc<Admission>,
         fencing: Arc<Fencing>,
+        campaign: Arc<Campaign>,
         journal: Arc<Journal>,
     ) -> Self {
         Self {
@@ -60,6 +66,7 @@ impl Follower {
             state,
             admission,
             fencing,
+            campaign,
             journal,
             transfers: AtomicU64::new(0),
             installing: Mutex::default(),
@@ -69,12 +76,19 @@ impl Follower {
     pub(crate) async fn vote(&self, request: VoteRequest) -> Result<VoteResponse<TypeConfig>> {
         self.lifecycle.check_fence()?;
         let term = request.vote.leader_id.term;
+        let candidate = request.vote.leader_id.voted_for;
         let own = self.core.raft.with_raft_state(|state| *state.vote_ref()).await;
         let request = request.at_voter(own.map_err(|e| self.lifecycle.fatal(e))?);
+        // Before its restart, this server may have made a promise of which its disk knows nothing.
+        let may_have_promised = self.core.started.elapsed() < self.core.timing.promise();
+        if may_have_promised && request.leadership_transfer_from.is_none() {
+            return self.refuse_vote().await;
+        }
         let reply = self.core.raft.vote(request).await.map_err(|e| self.lifecycle.fatal(e))?;
         if reply.vote_granted {
             let synced = self.state.log().synced().vote.map_or(0, |vote| vote.leader_id.term);
             assert!(synced >= term, "a vote of term {term} is granted before it is synced");
+            self.campaign.note_vote(candidate, term);
             sometimes::VOTE.reach();
         }
         Ok(reply)
@@ -82,8 +96,36 @@ impl Follower {
 
     pub(crate) async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse<TypeConfig>> {
         self.lifecycle.check_fence()?;
+        let candidate = request.vote.leader_id.voted_for;
+        let mut reply = self.judge_pre_vote(request).await?;
+        // On slow links or busy machines, two servers ask before either gets the other's request, and they would
+        // split the vote. So the better one answers only when its own pre-vote is over.
+        let is_better =
+            (reply.last_log_id, Reverse(self.core.id)) > (request.last_log_id, Reverse(candidate));
+        let own_time_left = self.campaign.pre_vote_time_left();
+        if reply.vote_granted && is_better && !own_time_left.is_zero() {
+            standby::sleep(own_time_left).await;
+            reply = self.judge_pre_vote(request).await?;
+        }
+        if reply.vote_granted {
+            self.campaign.note_pre_vote(candidate);
+        }
+        Ok(reply)
+    }
+
+    async fn judge_pre_vote(&self, request: VoteRequest) -> Result<VoteResponse<TypeConfig>> {
+        if !self.campaign.has_timed_out() {
+            return self.refuse_vote().await;
+        }
         let request = openraft::raft::VoteRequest::new(request.vote, request.last_log_id);
         self.core.raft.pre_vote(request).await.map_err(|e| self.lifecycle.fatal(e))
+    }
+
+    async fn refuse_vote(&self) -> Result<VoteResponse<TypeConfig>> {
+        let refusal = self.core.raft.with_raft_state(|state| {
+            VoteResponse::new(*state.vote_ref(), state.log_ids.last().copied(), false)
+        });
+        refusal.await.map_err(|e| self.lifecycle.fatal(e))
     }
 
     /// Takes over leadership at the request of the primary.
@@ -93,7 +135,17 @@ impl Follower {
     ) -> Result<TransferLeaderResponse<TypeConfig>> {
         self.lifecycle.check_fence()?;
         self.transfers.fetch_add(1, Ordering::Relaxed);
-        self.core.raft.handle_transfer_leader(request).await.map_err(|e| self.lifecycle.fatal(e))
+        self.campaign.note_transfer();
+        // openraft waits only briefly for the sync of the primary's last entry.
+        let deadline = Instant::now() + self.campaign.election_time();
+        loop {
+            let reply = self.core.raft.handle_transfer_leader(request.clone()).await;
+            let reply = reply.map_err(|e| self.lifecycle.fatal(e))?;
+            if !matches!(reply, Err(TransferLeaderError::LogNotFlushed { .. })) || Instant::now() >= deadline
+            {
+                return Ok(reply);
+            }
+        }
     }
 
     pub(crate) async fn heartbeat(&self, request: Append) -> Result<HeartbeatReply> {
@@ -137,7 +189,10 @@ impl Follower {
             let text = "an entry is from a later term than the primary that sends it";
             return Err(NodeError::not_applied(Code::BadRequest, text));
         }
-        self.state.log().check_agrees(vote, theirs).map_err(|evidence| self.lifecycle.fatal(evidence))
+        self.state.log().check_agrees(vote, theirs).map_err(|evidence| self.lifecycle.fatal(evidence))?;
+        // The request counts now, because its answer may have to wait for this server's disk.
+        self.campaign.note_primary(vote.leader_id.term);
+        Ok(())
     }
 
     /// Checks that these entries may be passed to openraft.

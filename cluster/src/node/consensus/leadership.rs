@@ -16,6 +16,7 @@ use quorate_standby::{self as standby, sleep, timeout};
 use quorate_storage::raft_types::{NodeId, Vote, log_id};
 use tokio::time::Instant;
 
+use super::campaign::Campaign;
 use super::fencing::Fencing;
 use crate::error::{Code, NodeError};
 use crate::message::NodeStatus;
@@ -26,7 +27,7 @@ use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::sometimes;
 
-/// Time limit for a transfer of leadership.
+/// Time limit for a transfer of leadership. Slow links and disks add to this and to the next limit.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for finishing the entries in flight before a transfer.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +41,7 @@ pub(crate) struct Leadership {
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) fencing: Arc<Fencing>,
+    pub(crate) campaign: Arc<Campaign>,
     pub(crate) reports: Arc<Reports>,
 }
 
@@ -91,9 +93,10 @@ impl Leadership {
     pub(crate) async fn transfer_to(&self, target: NodeId) -> Result<()> {
         let core = &self.core;
         assert_ne!(target, core.id, "the primary transfers leadership to itself");
-        self.let_change_finish().await;
+        let election_time = self.campaign.election_time();
+        self.let_change_finish(QUIET_TIMEOUT + election_time).await;
         // Without a majority, the entries in flight never finish, so the wait for them is limited.
-        let _quiet = timeout(QUIET_TIMEOUT, self.admission.close()).await;
+        let _quiet = timeout(QUIET_TIMEOUT + election_time, self.admission.close()).await;
         let term = core.metrics.borrow_watched().current_term;
         if let Err(e) = core.raft.trigger().transfer_leader(target).await {
             return Err(self.lifecycle.broken(&e));
@@ -101,8 +104,9 @@ impl Leadership {
         sometimes::TRANSFER.reach();
         // This runs in the background, because it must finish even if the caller stops waiting.
         // Otherwise the primary would stay in the transfer and do nothing more.
-        core.standby.enter(|| standby::spawn(end_transfer(core.raft.clone(), core.id, target, term)));
-        let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        let limit = TRANSFER_TIMEOUT + election_time;
+        core.standby.enter(|| standby::spawn(end_transfer(core.raft.clone(), core.id, target, term, limit)));
+        let deadline = Instant::now() + limit;
         while core.leader() != Some(target) {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -117,8 +121,8 @@ impl Leadership {
 
     /// Waits a limited time for a membership change in progress, because a transfer would interrupt
     /// it. A witness finds its target as soon as the first step of a promotion has begun.
-    async fn let_change_finish(&self) {
-        let wait = self.core.raft.wait(Some(QUIET_TIMEOUT));
+    async fn let_change_finish(&self, limit: Duration) {
+        let wait = self.core.raft.wait(Some(limit));
         let finished = wait.metrics(
             |now| {
                 now.membership_config.membership().get_joint_config().len() == 1
@@ -140,7 +144,7 @@ impl Leadership {
     /// for ever. A voter that is not ready comes second: it may have the entries, but not have applied them.
     async fn target(&self, name: &str, named: &BTreeSet<NodeId>) -> Result<NodeId> {
         // A new primary has not heard from any member yet.
-        let patience = Instant::now() + self.core.timing.election.0;
+        let patience = Instant::now() + self.core.timing.election.0 + self.campaign.election_time();
         let mut unfit = BTreeMap::new();
         let mut last_resort = None;
         let mut second_choice = None;
@@ -180,7 +184,7 @@ impl Leadership {
 
     async fn has_bad_disk(&self, id: NodeId) -> bool {
         let is_bad = |report: HealthReport| !report.is_sound() || report.reads.was_long(SLOWNESS_MEMORY);
-        self.reports.fetch(id).await.is_some_and(|contact| is_bad(contact.report))
+        self.reports.fetch(id).await.is_some_and(|fetched| is_bad(fetched.report))
     }
 
     /// Asks a server for its status, and fails with the reason if it could not serve as the primary.
@@ -240,6 +244,7 @@ impl Leadership {
         if !self.core.is_leader() || self.core.voters().len() < 2 {
             return;
         }
+        let limit = limit + (2 * self.campaign.election_time()).min(limit);
         match timeout(limit, self.transfer("")).await {
             Some(Ok(())) => {
                 let leader = self.core.leader();
@@ -265,11 +270,10 @@ impl Leadership {
 
 /// Waits for the end of a transfer from `own` to `target`. If the target does not take over in
 /// time, this server steps down, and an election decides. openraft's leader writes nothing and
-/// sends no heartbeats once it has started a transfer, and gives that up only by standing for election,
-/// which a witness or a server with a hung disk avoids.
-async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64) {
+/// sends no heartbeats once it has started a transfer, and never gives that up by itself.
+async fn end_transfer(raft: Raft, own: NodeId, target: NodeId, term: u64, limit: Duration) {
     let over = raft
-        .wait(Some(TRANSFER_TIMEOUT))
+        .wait(Some(limit))
         .metrics(
             |metrics| metrics.current_term > term || metrics.current_leader != Some(own),
             "the transfer has ended",

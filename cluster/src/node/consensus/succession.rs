@@ -62,7 +62,8 @@ impl Succession {
             return self.candidacy().await.ok();
         }
         let lane = self.lanes.control(id, &self.core.member(id)?);
-        match lane.call(&Request::Candidacy, self.core.timing.heartbeat / 2).await {
+        let round_trip = self.core.contacts.round_trip(id).unwrap_or_default();
+        match lane.call(&Request::Candidacy, (self.core.timing.heartbeat / 2).max(2 * round_trip)).await {
             Ok(Reply::Candidacy(candidacy)) => Some(candidacy),
             _ => None,
         }

@@ -39,7 +39,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 /// Pause after each round of attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 /// A refusal is final after this time plus the time for which the primary considers a dead server
-/// alive ([`Timing::recent`](crate::node::options::Timing::recent)). A server that was wiped and
+/// alive ([`Timing::recent`](crate::node::Timing::recent)). A server that was wiped and
 /// restarted immediately is refused until its old replica counts as dead.
 const REFUSED_PATIENCE: Duration = Duration::from_secs(3);
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::ready;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_storage::medium::Medium;
 use quorate_storage::offline::OldCluster;
 use quorate_tls::KeyError;
@@ -19,12 +20,12 @@ use crate::message::{Reply, Request};
 use crate::node::options::NodeOptions;
 use crate::node::security::keys;
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 use crate::repeated::Repeated;
-use crate::transport::Dial;
 use crate::transport::frame::Route;
 use crate::transport::lane::{CallError, Lane};
 use crate::transport::tls::{Handshakes, TlsDial};
+use crate::transport::{ANSWER_LIMIT, Dial};
 
 /// Interval of the attempts. By default, servers need longer to elect a primary.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -78,21 +79,30 @@ impl Predecessor {
     /// Returns the address of this server's original, if an old server says that a copy was recovered.
     pub(crate) async fn stop_servers(self, core: &Core, current: &Lanes) -> Option<String> {
         let lanes = self.lanes(core).await.inspect_err(|error| warn(&self.kept, error)).unwrap_or_default();
-        let request = Request::Superseded { by: current.cluster() };
         let refusals = Repeated::every(LOG_PERIOD);
-        while self.is_recent() && !lanes.is_empty() {
-            let members = core.members();
-            let stop = async |lane: &Lane| {
-                let member = members.iter().find(|(_, member)| member.peer == lane.peer());
-                match member {
-                    Some((id, member)) if current.status(*id, member).await.is_ok() => None,
-                    _ => Some(lane.call(&request, ASK).await),
-                }
+        // Each server is asked on its own, so that a slow answer counts, and a silent server delays no other.
+        let asking = lanes.iter().map(|lane| self.stop_server(core, current, lane, &refusals));
+        FuturesUnordered::from_iter(asking).filter_map(ready).next().await
+    }
+
+    /// Does that for the address to which `lane` leads.
+    async fn stop_server(
+        &self,
+        core: &Core,
+        current: &Lanes,
+        lane: &Lane,
+        refusals: &Repeated,
+    ) -> Option<String> {
+        let request = Request::Superseded { by: current.cluster() };
+        let peer = lane.peer();
+        while self.is_recent() {
+            let is_member = match core.members().into_iter().find(|(_, member)| member.peer == peer) {
+                Some((id, member)) => current.status(id, &member).await.is_ok(),
+                None => false,
             };
-            let answers = join_all(lanes.iter().map(stop)).await;
-            for (peer, answer) in lanes.iter().map(Lane::peer).zip(answers) {
-                let Some(answer) = answer else { continue };
-                match answer {
+            if !is_member {
+                // The old server first asks for the survivor's original, over a new connection.
+                match lane.call(&request, 2 * ANSWER_LIMIT).await {
                     Ok(Reply::OriginalRuns(original)) => return Some(original),
                     Ok(_) => tracing::warn!(peer, "stopped a server of the old cluster"),
                     Err(CallError::Peer(error))

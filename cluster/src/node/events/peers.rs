@@ -4,6 +4,7 @@
 //! and the end of a process shows at once as a broken connection.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
 
 use super::journal::{HOLD, Journal, node_subject};
-use crate::error::Code;
+use crate::contacts::Absence;
 use crate::message::events::{Cursor, EventId, EventPage, Phase};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::POLL;
@@ -59,15 +60,16 @@ struct Member<'a> {
     /// Its episode at its last answer.
     episode: u64,
     cursor: Option<Cursor>,
-    silent_since: Instant,
+    /// Since when this server has followed it without a pause of its own.
+    awake_since: Instant,
     /// When the first request after its last answer failed.
     failed_at: Option<Millis>,
 }
 
 impl<'a> Member<'a> {
     fn new(journal: &'a Journal, id: NodeId) -> Self {
-        let silent_since = Instant::now();
-        Self { journal, id, health: Health::Unknown, episode: 0, cursor: None, silent_since, failed_at: None }
+        let awake_since = Instant::now();
+        Self { journal, id, health: Health::Unknown, episode: 0, cursor: None, awake_since, failed_at: None }
     }
 
     /// Returns the node id when it is no longer a member.
@@ -80,43 +82,71 @@ impl<'a> Member<'a> {
             kept.take_if(|lane| lane.peer() != peer);
             let lane = kept.get_or_insert_with(|| lanes.dial_anew(self.id, peer));
             let asked = Instant::now();
-            let reply = lane.call(&Request::Events(self.cursor), self.limit()).await;
-            if asked.elapsed() > self.limit() + POLL {
-                // This process was paused, so the silence says nothing about the other one.
-                self.silent_since = Instant::now();
-            }
-            if !self.note(&info.name, reply) {
+            let reply = self.ask(lane, &info.name).await;
+            if !self.note(&info.name, asked, reply) {
                 core.pace(HOLD).await;
             }
         }
         self.id
     }
 
-    /// The time limit for a request. A member is suspected after one, and dead after two.
+    /// Asks for the next events. A late answer still counts, so the silence is judged while the request waits.
+    async fn ask(&mut self, lane: &Lane, name: &str) -> Result<Reply, CallError> {
+        let core = &self.journal.core;
+        let request = Request::Events(self.cursor);
+        let mut reply = pin!(lane.call(&request, HOLD + core.timing.answer_limit()));
+        loop {
+            let begun = Instant::now();
+            let reply = tokio::select! {
+                biased;
+                reply = &mut reply => Some(reply),
+                () = core.pace(POLL) => None,
+            };
+            if begun.elapsed() > 2 * POLL {
+                // This process was paused, so the silence says nothing about the other one.
+                self.awake_since = Instant::now();
+            }
+            match reply {
+                Some(reply) => return reply,
+                None if self.silence() >= self.limit() => self.judge(name, &Absence::Silent),
+                None => {}
+            }
+        }
+    }
+
+    /// The time since the member has answered any request of this server.
+    fn silence(&self) -> Duration {
+        let awake = self.awake_since.elapsed();
+        self.journal.core.contacts.silence(self.id).map_or(awake, |silence| silence.min(awake))
+    }
+
+    /// A member is suspected after a silence of this length, and dead after two.
     fn limit(&self) -> Duration {
-        HOLD + self.journal.core.recent() / 2
+        let core = &self.journal.core;
+        HOLD + core.recent() / 2 + core.contacts.longest_round_trip()
     }
 
     /// Handles the result of a request. Returns whether to send the next one without a pause.
-    fn note(&mut self, name: &str, reply: Result<Reply, CallError>) -> bool {
+    fn note(&mut self, name: &str, asked: Instant, reply: Result<Reply, CallError>) -> bool {
         let error = match reply {
             Ok(Reply::Events(page)) => {
+                self.journal.core.contacts.note_answer(self.id);
                 self.merge(name, page);
                 self.answered(name);
                 return true;
             }
-            Err(error) if !matches!(&error, CallError::Peer(e) if e.code != Code::Misdirected) => error,
-            // A refusal is a sign of life too.
-            _ => {
-                self.answered(name);
-                return false;
-            }
+            Ok(_) => return false,
+            Err(error) => error,
         };
+        let Some(absence) = Absence::of(&error) else {
+            // A refusal is a sign of life too.
+            self.awake_since = Instant::now();
+            self.answered(name);
+            return false;
+        };
+        self.journal.core.contacts.note_failure(self.id, asked, &error);
         let is_first = self.failed_at.is_none();
-        self.failed_at.get_or_insert_with(|| self.journal.now());
-        if self.health != Health::Dead {
-            self.judge(name, &error);
-        }
+        self.judge(name, &absence);
         // A broken connection proves nothing. The next attempt shows whether the port is closed.
         is_first || matches!(error, CallError::TimedOut { .. })
     }
@@ -145,12 +175,17 @@ impl<'a> Member<'a> {
             self.episode = self.episode.saturating_add(1);
             self.record(Phase::Begin, "alive", name, &format!("it answers {} again", self.observer()));
         }
-        (self.health, self.silent_since, self.failed_at) = (Health::Alive, Instant::now(), None);
+        self.health = Health::Alive;
+        self.failed_at = None;
     }
 
-    /// Decides what a failed request means.
-    fn judge(&mut self, name: &str, error: &CallError) {
-        let silence = self.silent_since.elapsed();
+    /// Decides what an absence means.
+    fn judge(&mut self, name: &str, absence: &Absence) {
+        self.failed_at.get_or_insert_with(|| self.journal.now());
+        if self.health == Health::Dead {
+            return;
+        }
+        let silence = self.silence();
         let observer = self.observer();
         if self.health == Health::Unknown {
             if silence < self.journal.core.recent() * START_PATIENCE {
@@ -159,11 +194,13 @@ impl<'a> Member<'a> {
             self.episode = self.journal.episode(&node_subject(self.id));
         }
         let silent = format!("it has not answered {observer} for {:.1} s", silence.as_secs_f64());
-        let (health, cause) = match error {
-            CallError::Unreachable { cause, .. } if cause.to_lowercase().contains("connection refused") => {
+        let (health, cause) = match absence {
+            Absence::PortClosed(_) => {
                 (Health::Dead, format!("{observer} finds its port closed: its process has probably ended"))
             }
-            CallError::Peer(_) => (Health::Dead, format!("another server answers {observer} at its address")),
+            Absence::OtherServer(_) => {
+                (Health::Dead, format!("another server answers {observer} at its address"))
+            }
             _ if silence >= self.limit() * 2 => (Health::Dead, silent),
             _ if silence >= self.limit() && self.health == Health::Alive => (Health::Suspected, silent),
             _ => return,

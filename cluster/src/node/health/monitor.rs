@@ -22,9 +22,10 @@ use tokio::time::Instant;
 
 use super::gauges::Gauges;
 use crate::message::events::{EventId, Phase};
+use crate::node::consensus::campaign::Campaign;
 use crate::node::consensus::leadership::Leadership;
 use crate::node::events::journal::Journal;
-use crate::node::peers::reports::{Contact, Reports};
+use crate::node::peers::reports::{Fetched, Reports};
 use crate::node::requests::admission::Admission;
 use crate::node::requests::capacity::Capacity;
 use crate::node::shared::core::{Core, POLL, RETRY_PAUSE};
@@ -43,6 +44,7 @@ pub(crate) struct Monitor {
     pub(crate) admission: Arc<Admission>,
     pub(crate) capacity: Arc<Capacity>,
     pub(crate) leadership: Arc<Leadership>,
+    pub(crate) campaign: Arc<Campaign>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) gauges: Arc<Gauges>,
@@ -59,6 +61,8 @@ struct History {
     /// The commit index at which the running sync has stalled.
     stalled_at: Option<u64>,
     gave_way: Option<(Cause, Instant)>,
+    /// For how long openraft has refused this primary's writes.
+    without_lease: Duration,
 }
 
 impl Monitor {
@@ -110,15 +114,17 @@ impl Monitor {
             committed: core.committed(),
             applied: state.applied().borrow().log_id.map_or(0, |id| id.index),
         };
-        let contacts = self.reports.contacts();
-        let own = history.tracker.observe(sample, self.measured(&contacts, history));
+        history.without_lease =
+            if core.lacks_write_lease() { history.without_lease + passed } else { Duration::ZERO };
+        let fetched = self.reports.fetched();
+        let own = history.tracker.observe(sample, self.measured(&fetched, history));
         self.reports.publish(own.clone());
         let matched = core.matched();
-        let peer = |(id, contact): (NodeId, Contact)| {
+        let peer = |(id, fetched): (NodeId, Fetched)| {
             let peer = Peer {
-                report: contact.report,
-                age: contact.asked.elapsed(),
-                answers: contact.round_trip.is_some(),
+                report: fetched.report,
+                age: fetched.asked.elapsed(),
+                answers: core.contacts.answers(id),
                 matched: matched.get(&id).copied(),
                 is_caught_up: core.is_caught_up(id),
             };
@@ -129,17 +135,19 @@ impl Monitor {
             quorum: core.quorum(),
             leader: core.leader(),
             hears_primary: core.working_leader().is_some(),
-            silence_limit: core.recent(),
-            election_timeout: core.timing.election.1,
+            silence_limit: core.silence_limit(),
+            election_timeout: self.campaign.timeout(),
             own,
-            peers: contacts.into_iter().map(peer).collect(),
+            peers: fetched.into_iter().map(peer).collect(),
         }
     }
 
     /// The facts that need no history.
-    fn measured(&self, contacts: &BTreeMap<NodeId, Contact>, history: &History) -> HealthReport {
+    fn measured(&self, fetched: &BTreeMap<NodeId, Fetched>, history: &History) -> HealthReport {
         let Self { core, lifecycle, state, admission, gauges, .. } = self;
-        let answering = contacts.iter().filter(|(_, contact)| contact.round_trip.is_some());
+        let answering = fetched.iter().filter(|(id, _)| core.contacts.answers(**id));
+        // A slow primary can be heard by all, and still never write.
+        let quorum_silence = core.quorum_age().max(history.without_lease);
         HealthReport {
             sync: Wait { time: state.log().sync_time().unwrap_or_default(), since_long: None },
             flush: Flush {
@@ -149,7 +157,7 @@ impl Monitor {
                 own_snapshot: state.snapshot_time(),
                 ..Flush::default()
             },
-            quorum_silence: if core.is_leader() { core.quorum_age() } else { Duration::ZERO },
+            quorum_silence: if core.is_leader() { quorum_silence } else { Duration::ZERO },
             disk: admission.disk.known(),
             memory_limit: state.memory().limit(),
             unused: None,
@@ -157,7 +165,7 @@ impl Monitor {
             is_damaged: state.damage().borrow().is_some(),
             differs: lifecycle.differs().is_some(),
             is_out_of_service: lifecycle.draining() || lifecycle.check_readable().is_err(),
-            reaches: Some(answering.map(|(id, contact)| (*id, contact.report.works())).collect()),
+            reaches: Some(answering.map(|(id, fetched)| (*id, fetched.report.works())).collect()),
             gave_way: history.gave_way.map(|(cause, at)| (cause.name().to_owned(), at.elapsed())),
             ..HealthReport::default()
         }
@@ -192,15 +200,9 @@ impl Monitor {
 
         let quorum_lost = own.quorum_silence >= core.recent();
         core.quorum_lost.store(quorum_lost, Ordering::Relaxed);
-        // openraft pauses the heartbeats of such a primary, so that the others can elect. On links with
-        // different delays, its short pauses never reach a majority at the same time. So add long ones.
-        let period = own.quorum_silence.as_millis() / admission.stall_limit().as_millis();
-        core.silent.store(quorum_lost && !period.is_multiple_of(3), Ordering::Relaxed);
+        core.silent.store(quorum_lost && self.falls_silent(own.quorum_silence), Ordering::Relaxed);
 
         let before = self.decision.borrow().clone();
-        if decision.delays_campaign != before.delays_campaign {
-            core.raft.runtime_config().elect(!decision.delays_campaign && lifecycle.check_fence().is_ok());
-        }
         for cause in decision.causes.symmetric_difference(&before.causes) {
             log_change(*cause, has(*cause), own);
         }
@@ -209,6 +211,20 @@ impl Monitor {
         if decision != before {
             self.decision.send_replace(decision);
         }
+    }
+
+    /// Whether a primary that has had no quorum for `silence` sends nothing now. Its requests may still arrive,
+    /// and would keep the others from electing one that works.
+    fn falls_silent(&self, silence: Duration) -> bool {
+        let core = &self.core;
+        // The requests for health reports continue, and show when a quorum is back.
+        if !core.quorum().is_met(|id| *id == core.id || core.contacts.answers(*id)) {
+            return true;
+        }
+        // The voters answer, but do not follow. Only heartbeats show when they do again, so it sends them for a
+        // third of the time. The rest outlasts the longest election timeout.
+        let period = silence.as_millis() / self.admission.stall_limit().as_millis();
+        !period.is_multiple_of(3)
     }
 
     async fn step_down(&self, successor: NodeId, cause: Cause) {

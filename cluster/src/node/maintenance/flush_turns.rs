@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::message::{Reply, Request};
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 
 /// Shorter flushes do not take turns.
 const LONG_FLUSH: Duration = Duration::from_millis(100);
@@ -113,8 +113,8 @@ impl FlushTurns {
     async fn first_rival(&self) -> Option<NodeId> {
         let others = self.core.voters().into_iter().filter(|id| *id != self.core.id);
         let answers = others.map(async |id| {
-            let lane = self.lanes.to(id, &self.core.member(id)?);
-            matches!(lane.call(&Request::Flushes, ASK).await, Ok(Reply::Flushes(true))).then_some(id)
+            let answer = self.lanes.ask(id, &self.core.member(id)?, &Request::Flushes).await;
+            matches!(answer, Ok(Reply::Flushes(true))).then_some(id)
         });
         join_all(answers).await.into_iter().flatten().min()
     }

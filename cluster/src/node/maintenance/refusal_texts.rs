@@ -26,8 +26,6 @@ use crate::node::shared::lanes::Lanes;
 const POLL: Duration = Duration::from_secs(2);
 /// Minimum time between two additional checkpoints.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(20);
-/// Time limit for the primary's answer.
-const ANSWER: Duration = Duration::from_secs(2);
 
 /// This server's hashes. `None` from cluster version 2 on, and before the first checkpoint since the
 /// start.
@@ -44,7 +42,7 @@ pub(crate) fn own_hash(state: &State) -> Option<DataHash> {
 pub(crate) async fn differs_in_texts(core: &Core, lanes: &Lanes, state: &State) -> bool {
     let primary = core.leader().filter(|id| *id != core.id).and_then(|id| Some((id, core.member(id)?)));
     let (Some(own), Some((id, info))) = (own_hash(state), primary) else { return false };
-    let Ok(Reply::DataHash(Some(theirs))) = lanes.to(id, &info).call(&Request::DataHash, ANSWER).await else {
+    let Ok(Reply::DataHash(Some(theirs))) = lanes.ask(id, &info, &Request::DataHash).await else {
         return false;
     };
     (own.checkpoint, own.data) == (theirs.checkpoint, theirs.data) && own.all != theirs.all

@@ -35,9 +35,9 @@ pub(crate) struct Absences {
     state: State,
     clock: Arc<LeaderClock>,
     proposer: Arc<Proposer>,
-    /// Since when the primary has had no contact with each server. The lock is held from a decision to
+    /// Since when this server has been a working primary. The lock is held from a decision to
     /// its commit, so that a late record cannot undo a retirement.
-    silent: Mutex<BTreeMap<String, Instant>>,
+    working_since: Mutex<Option<Instant>>,
 }
 
 /// The replicated list, with the primary's clocks.
@@ -72,7 +72,7 @@ impl Absences {
         clock: Arc<LeaderClock>,
         proposer: Arc<Proposer>,
     ) -> Self {
-        Self { core, state, clock, proposer, silent: Mutex::default() }
+        Self { core, state, clock, proposer, working_since: Mutex::default() }
     }
 
     /// Updates the list whenever this server is the primary.
@@ -87,23 +87,24 @@ impl Absences {
 
     /// Logs at most one command, because the contacts may change while it commits.
     async fn update(&self) -> Result<()> {
-        let mut silent = self.silent.lock().await;
+        let mut working_since = self.working_since.lock().await;
         if self.core.working_leader() != Some(self.core.id) {
-            silent.clear();
+            *working_since = None;
             return Ok(());
         }
+        // While the primary had no quorum, the fault may have been its own.
+        let working_for = working_since.get_or_insert_with(Instant::now).elapsed();
         let Some(records) = self.records().await? else { return Ok(()) };
         let members = self.core.members();
         let answers =
             |name: &String| members.iter().any(|(id, info)| info.name == *name && self.core.alive(*id));
         let away: Vec<&NodeInfo> = members.values().filter(|info| !answers(&info.name)).collect();
-        silent.retain(|name, _| away.iter().any(|info| info.name == *name));
         let returned = records.absent.keys().find(|name| answers(name));
         let mut next = returned.map(|name| SystemCommand::SetAbsence { name: name.clone(), absence: None });
         // A new primary needs time for its first contact.
         let patience = records.settings.stabilization().max(self.core.recent());
         for info in away {
-            let silence = silent.entry(info.name.clone()).or_insert_with(Instant::now).elapsed();
+            let silence = self.missed_for(&info.name).min(working_for);
             next = next.or_else(|| match records.absent.get(&info.name) {
                 None => (silence >= patience).then(|| records.begin(info, silence)),
                 Some(absence) => records.needs_tick(absence).then_some(SystemCommand::Tick),
@@ -115,14 +116,18 @@ impl Absences {
         }
     }
 
-    /// Records a silent server that has just left the membership, if [`Self::watch`] has not done so.
-    pub(crate) async fn remember(&self, info: &NodeInfo) -> Result<()> {
-        let silent = self.silent.lock().await;
+    /// For how long no member called `name` has been alive.
+    fn missed_for(&self, name: &str) -> Duration {
+        self.core.named(name).into_iter().map(|id| self.core.missed_for(id)).min().unwrap_or_default()
+    }
+
+    /// Records a server that has just left the membership after this `silence`, if [`Self::watch`] has not done so.
+    pub(crate) async fn remember(&self, info: &NodeInfo, silence: Duration) -> Result<()> {
+        let _deciding = self.working_since.lock().await;
         let Some(records) = self.records().await? else { return Ok(()) };
         if records.absent.contains_key(&info.name) || !self.core.named(&info.name).is_empty() {
             return Ok(());
         }
-        let silence = silent.get(&info.name).map_or(Duration::ZERO, Instant::elapsed);
         self.log(&records.begin(info, silence)).await
     }
 
@@ -133,7 +138,7 @@ impl Absences {
 
     /// Stops missing the server `name`.
     pub(crate) async fn retire(&self, name: &str) -> Result<()> {
-        let _deciding = self.silent.lock().await;
+        let _deciding = self.working_since.lock().await;
         if self.contains(name).await? {
             self.log(&SystemCommand::SetAbsence { name: name.to_owned(), absence: None }).await?;
         }

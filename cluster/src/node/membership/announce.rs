@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_storage::state_machine::State;
 
 use super::joins::Joins;
+use crate::contacts::SHORT_PATIENCE;
 use crate::error::{Code, NodeError};
 use crate::message::{Found, Reply, Request};
 use crate::node::consensus::fencing::Fencing;
@@ -22,7 +24,7 @@ use crate::node::shared::lanes::Lanes;
 use crate::node::shared::lifecycle::Lifecycle;
 use crate::transport::lane::CallError;
 
-/// Time limit for one request to one peer.
+/// Time limit for one request to one peer. Slow links add to it.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// Pause after each round.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -120,7 +122,7 @@ impl Announcer {
     async fn find_original(&self) -> Option<String> {
         let listed = self.core.member(self.core.id)?.peer;
         let lane = self.lanes.dial_anew(self.core.id, listed.clone());
-        moves::has_other_process(&lane, self.core.boot_id).await.then_some(listed)
+        moves::has_other_process(&self.core, &lane, self.core.id, self.core.boot_id).await.then_some(listed)
     }
 
     async fn stop_as_copy(&self, original: String) {
@@ -171,15 +173,30 @@ impl Announcer {
         Ok(())
     }
 
-    /// Sends the request to one address after the other until a server answers. A server of another
-    /// cluster may have one of the addresses by now. That is an error only if it is true of all of
-    /// them.
+    /// Sends the request to one address after the other until a server answers. A slow address delays the next
+    /// one only briefly, and its answer still counts. A server of another cluster may have one of the addresses
+    /// by now. That is an error only if it is true of all of them.
     async fn ask_anybody(&mut self, request: &Request) -> Result<Reply, NodeError> {
         let peers = self.search.candidates().await;
         let mut last = NodeError::not_applied(Code::NotFound, "no peer address is known");
         let mut ours = peers.len();
-        for peer in &peers {
-            let error = match self.lanes.dial_anew(0, peer.clone()).call(request, ATTEMPT).await {
+        let limit = ATTEMPT + 2 * self.core.contacts.time_to_connect();
+        let lanes = Arc::clone(&self.lanes);
+        let ask = async |peer: String| (peer.clone(), lanes.dial_anew(0, peer).call(request, limit).await);
+        let mut untried = peers.clone().into_iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut has_member_answered = false;
+        loop {
+            attempts.extend(untried.next().map(&ask));
+            let (peer, answer) = match tokio::time::timeout(SHORT_PATIENCE, attempts.next()).await {
+                Ok(Some(attempt)) => attempt,
+                Ok(None) => break,
+                // The silent ones are probably down, and that member may know a primary by now.
+                Err(_) if has_member_answered && untried.len() == 0 => break,
+                Err(_) => continue,
+            };
+            let is_answer = matches!(answer, Err(CallError::Peer(_)));
+            let error = match answer {
                 Ok(reply) => return Ok(reply),
                 Err(CallError::Peer(e)) => e,
                 Err(e) => NodeError::not_applied(Code::NoPrimary, e.to_string()),
@@ -191,6 +208,7 @@ impl Announcer {
                 _ => {}
             }
             let foreign = matches!(error.code, Code::Misdirected | Code::BadRequest | Code::Failed);
+            has_member_answered |= is_answer && !foreign;
             if foreign
                 && self.logged.insert(peer.clone(), error.detail.clone()).as_ref() != Some(&error.detail)
             {

@@ -41,7 +41,7 @@ pub(crate) async fn prove_vacancy(
     };
     let term = core.term();
     let tick = Command::sessionless(SYSTEM_SERVICE, codec::encode(&SystemCommand::Tick));
-    proposer.propose_here(tick, Instant::now() + core.recent()).await?;
+    proposer.propose_here(tick, Instant::now() + core.timing.answer_limit()).await?;
     if core.term() != term {
         return Err(core.no_primary());
     }

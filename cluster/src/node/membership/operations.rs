@@ -350,15 +350,15 @@ impl Membership {
         self.absences.retire(name).await.map_err(NodeError::after_a_part)
     }
 
-    /// Returns the member `id` if the primary has no contact with it.
-    fn away(&self, id: NodeId) -> Option<NodeInfo> {
-        if self.core.alive(id) { None } else { self.core.member(id) }
+    /// Returns the member `id` if the primary has no contact with it, and for how long it has had none.
+    fn away(&self, id: NodeId) -> Option<(NodeInfo, Duration)> {
+        if self.core.alive(id) { None } else { Some((self.core.member(id)?, self.core.missed_for(id))) }
     }
 
     /// Keeps a server visible that was removed while it was away. The removal stands either way.
-    async fn remember(&self, away: Option<NodeInfo>) {
-        if let Some(info) = away
-            && let Err(error) = self.absences.remember(&info).await
+    async fn remember(&self, away: Option<(NodeInfo, Duration)>) {
+        if let Some((info, silence)) = away
+            && let Err(error) = self.absences.remember(&info, silence).await
         {
             tracing::warn!(name = %info.name, %error, "removed server not recorded as absent");
         }

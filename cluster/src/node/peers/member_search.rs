@@ -8,10 +8,12 @@
 //! address ([`Addresses`]) until a primary records it in the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 
 use super::moves;
@@ -26,8 +28,8 @@ use crate::transport::lane::CallError;
 
 /// Interval between two rounds of the search.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Time limit for one answer.
-const ATTEMPT: Duration = Duration::from_secs(1);
+/// Time limit for one answer, with the opening of its connection.
+const ATTEMPT: Duration = Duration::from_secs(5);
 /// Interval at which the missing members are logged.
 const REPORT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses from other members that a server tries.
@@ -42,18 +44,17 @@ pub(crate) struct MemberSearch {
     warnings: Repeated,
 }
 
+/// The last result at each address: the member there and the addresses that it knows, or why there is none.
+type Results = BTreeMap<String, Result<(NodeId, Vec<Found>), NotFound>>;
+
 /// Looks for the other members whenever this server hears no primary.
 pub(crate) async fn run(search: Arc<MemberSearch>) {
-    let core = &search.core;
     loop {
-        core.pace(PAUSE).await;
-        let alone = core.voters().iter().all(|id| *id == core.id);
-        if core.working_leader().is_some() || core.is_removed() || alone {
-            core.last_search.end();
-            continue;
+        search.core.pace(PAUSE).await;
+        if search.is_needed() {
+            search.search().await;
         }
-        search.run_round().await;
-        search.report();
+        search.core.last_search.end();
     }
 }
 
@@ -80,50 +81,82 @@ impl MemberSearch {
         peers
     }
 
-    /// Does one round of the search: asks at all addresses concurrently and records which member
-    /// was found where.
-    async fn run_round(&self) {
-        let asked = self.candidates().await;
-        let answers = asked.iter().map(|peer| async move {
-            let (here, known) = self.meet(peer).await?;
-            self.recognize(&here).await.map(|()| (here.node_id, known))
-        });
-        let answers = join_all(answers).await;
-        let mut causes = BTreeMap::new();
-        let mut met = BTreeSet::new();
-        let mut named = BTreeSet::new();
-        for (peer, answer) in asked.into_iter().zip(answers) {
-            match answer {
-                Ok((id, known)) => {
-                    met.insert(id);
-                    causes.insert(peer, NotFound::OtherMember);
-                    named.extend(known.into_iter().map(|found| found.info.peer));
-                }
-                Err(cause) => {
-                    causes.insert(peer, cause);
+    fn is_needed(&self) -> bool {
+        let core = &self.core;
+        let alone = core.voters().iter().all(|id| *id == core.id);
+        core.working_leader().is_none() && !core.is_removed() && !alone
+    }
+
+    /// Asks at all addresses again and again. Each is asked on its own, so that a slow answer counts, and a silent
+    /// address delays no other.
+    async fn search(&self) {
+        let mut attempts = FuturesUnordered::new();
+        let mut asked = BTreeSet::new();
+        let mut results = Results::new();
+        while self.is_needed() {
+            let candidates = self.candidates().await;
+            results.retain(|peer, _| candidates.contains(peer));
+            attempts.extend(
+                candidates.into_iter().filter(|peer| asked.insert(peer.clone())).map(|it| self.ask(it)),
+            );
+            let mut pause = pin!(self.core.pace(PAUSE));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some((peer, result)) = attempts.next() => {
+                        asked.remove(&peer);
+                        results.insert(peer, result);
+                        self.record(&results);
+                    }
+                    () = &mut pause => break,
                 }
             }
+            if self.is_needed() {
+                self.report();
+            }
         }
-        let unfound =
-            self.core.members().into_iter().filter(|(id, _)| *id != self.core.id && !met.contains(id));
-        let missing: Vec<MissingMember> = unfound
-            .map(|(node_id, info)| {
-                let peer = self.lanes.address_of(node_id, &info);
-                let cause = if peer == self.core.info.peer {
-                    NotFound::OwnAddress
-                } else {
-                    causes.remove(&peer).unwrap_or(NotFound::Untried)
-                };
-                MissingMember { name: info.name, node_id, peer, cause: cause.to_string() }
-            })
-            .collect();
-        causes.retain(|_, cause| !matches!(cause, NotFound::OtherMember));
+    }
+
+    async fn ask(&self, peer: String) -> (String, Result<(NodeId, Vec<Found>), NotFound>) {
+        let result = match self.meet(&peer).await {
+            Ok((here, known)) => self.recognize(&here).await.map(|()| (here.node_id, known)),
+            Err(cause) => Err(cause),
+        };
+        (peer, result)
+    }
+
+    /// Records which members are missing, and which further addresses the others know.
+    fn record(&self, results: &Results) {
+        let found = || results.values().flatten();
+        let mut missing = Vec::new();
+        for (node_id, info) in self.core.members() {
+            if node_id == self.core.id || found().any(|(id, _)| *id == node_id) {
+                continue;
+            }
+            let peer = self.lanes.address_of(node_id, &info);
+            let cause = match results.get(&peer) {
+                _ if peer == self.core.info.peer => NotFound::OwnAddress.to_string(),
+                Some(Ok(_)) => NotFound::OtherMember.to_string(),
+                // A new connection takes longer than an open one, and that result may be from before its start.
+                Some(Err(NotFound::Unreachable { .. } | NotFound::TimedOut { .. }))
+                    if self.core.contacts.answers(node_id) =>
+                {
+                    continue;
+                }
+                Some(Err(cause)) => cause.to_string(),
+                // The first answer may still arrive.
+                None => continue,
+            };
+            missing.push(MissingMember { name: info.name, node_id, peer, cause });
+        }
+        let failures = results.iter().filter_map(|(peer, result)| Some((peer, result.as_ref().err()?)));
+        let elsewhere = failures.filter(|(peer, _)| missing.iter().all(|member| member.peer != **peer));
         let mut round = self.core.last_search.round();
+        round.others = elsewhere.map(|(peer, cause)| (peer.clone(), cause.to_string())).collect();
         round.missing = missing;
-        round.others = causes.into_iter().map(|(peer, cause)| (peer, cause.to_string())).collect();
-        for peer in named {
+        for known in found().flat_map(|(_, known)| known) {
             if round.named.len() < MAX_NAMED {
-                round.named.insert(peer);
+                round.named.insert(known.info.peer.clone());
             }
         }
     }

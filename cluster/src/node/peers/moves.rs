@@ -12,7 +12,7 @@ use quorate_storage::raft_types::{NodeId, NodeInfo, StoredMembership};
 use crate::error::{Code, NodeError};
 use crate::message::{BootId, Found, Reply, Request};
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 use crate::transport::lane::Lane;
 
 /// The start of a data directory on another host than before.
@@ -49,9 +49,10 @@ pub(crate) fn here(core: &Core) -> Found {
     Found { node_id: core.id, info: core.info.clone(), listed_in }
 }
 
-/// Whether a process other than `boot_id` answers as the member to which `lane` leads.
-pub(crate) async fn has_other_process(lane: &Lane, boot_id: BootId) -> bool {
-    matches!(lane.call(&Request::Status, ASK).await, Ok(Reply::Status(status)) if status.boot_id != Some(boot_id))
+/// Whether a process other than `boot_id` answers as the member `id`, to which `lane` leads.
+pub(crate) async fn has_other_process(core: &Core, lane: &Lane, id: NodeId, boot_id: BootId) -> bool {
+    let answer = lane.call(&Request::Status, core.contacts.patience_for(id)).await;
+    matches!(answer, Ok(Reply::Status(status)) if status.boot_id != Some(boot_id))
 }
 
 /// Returns the address of the member `id`, if another process than the asking one answers there. A copy cannot
@@ -72,7 +73,7 @@ pub(crate) async fn find_original(
         boot_id != core.boot_id
     } else {
         // This connection is usually open, so it leads to the original even if DNS has the clone by now.
-        has_other_process(&lanes.control(id, &known), boot_id).await
+        has_other_process(core, &lanes.control(id, &known), id, boot_id).await
     };
     is_copy.then_some(known.peer)
 }

@@ -8,8 +8,6 @@ use crate::error::NodeError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotFound {
-    #[error("it was not tried yet")]
-    Untried,
     #[error("{cause}")]
     Unreachable { cause: String },
     #[error("no answer within {after:?}")]

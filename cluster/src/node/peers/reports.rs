@@ -1,7 +1,7 @@
 //! Holds this server's health report, and fetches those of the other voters.
 //!
 //! The requests use the connections for votes and heartbeats, and so keep those open: a new one with TLS takes
-//! three more round trips than a vote may. Everything here keeps the rules of [`standby`].
+//! three round trips. Everything here keeps the rules of [`standby`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,27 +15,24 @@ use quorate_storage::raft_types::NodeId;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::contacts::SHORT_PATIENCE;
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 
-/// Time limit for a report, with the opening of the connection.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(1_500);
 /// For how many milliseconds a report says what its sender's wall clock shows. A failover takes far less.
 const MAX_CLOCK_AGE: Millis = 10_000;
 
-/// The last answer of another voter.
+/// The last report of another voter.
 #[derive(Debug, Clone)]
-pub(crate) struct Contact {
+pub(crate) struct Fetched {
     pub(crate) report: HealthReport,
     pub(crate) asked: Instant,
     answered: Instant,
-    /// `None` if a later request has failed.
-    pub(crate) round_trip: Option<Duration>,
 }
 
-impl Contact {
+impl Fetched {
     /// Estimates the voter's wall clock, unless the report is too old.
     fn wall(&self) -> Option<Millis> {
         let since_answer = self.answered.elapsed().as_millis() as Millis;
@@ -50,13 +47,13 @@ pub(crate) struct Reports {
     lanes: Arc<Lanes>,
     clock: Arc<dyn Clock>,
     own: Mutex<HealthReport>,
-    contacts: Mutex<BTreeMap<NodeId, Contact>>,
+    fetched: Mutex<BTreeMap<NodeId, Fetched>>,
 }
 
 impl Reports {
     pub(crate) fn new(core: Arc<Core>, lanes: Arc<Lanes>, clock: Arc<dyn Clock>) -> Self {
         let own = HealthReport { is_out_of_service: true, ..HealthReport::default() };
-        Self { core, lanes, clock, own: Mutex::new(own), contacts: Mutex::default() }
+        Self { core, lanes, clock, own: Mutex::new(own), fetched: Mutex::default() }
     }
 
     pub(crate) fn publish(&self, own: HealthReport) {
@@ -68,15 +65,15 @@ impl Reports {
         HealthReport { wall_ms: Some(self.clock.wall()), ..self.own.lock().clone() }
     }
 
-    pub(crate) fn contacts(&self) -> BTreeMap<NodeId, Contact> {
-        self.contacts.lock().clone()
+    pub(crate) fn fetched(&self) -> BTreeMap<NodeId, Fetched> {
+        self.fetched.lock().clone()
     }
 
     /// Estimates the voters' wall clocks from their last reports. That includes a primary that has just died,
     /// whose clock decides between the other two. An older report may be of a clock that was corrected since.
     pub(crate) fn clocks(&self) -> Clocks {
-        let estimate = |(id, contact): (&NodeId, &Contact)| Some((*id, contact.wall()?));
-        let mut walls = BTreeMap::from_iter(self.contacts.lock().iter().filter_map(estimate));
+        let estimate = |(id, fetched): (&NodeId, &Fetched)| Some((*id, fetched.wall()?));
+        let mut walls = BTreeMap::from_iter(self.fetched.lock().iter().filter_map(estimate));
         walls.insert(self.core.id, self.clock.wall());
         Clocks { quorum: self.core.quorum(), walls }
     }
@@ -89,7 +86,7 @@ impl Reports {
         let has_passed = |wall: Millis| wall >= deadline.saturating_add(MIN_LEAD);
         // This runs on every request with a token that expires, so the usual case allocates nothing.
         let any_has_passed = has_passed(self.clock.wall())
-            || self.contacts.lock().values().filter_map(Contact::wall).any(has_passed);
+            || self.fetched.lock().values().filter_map(Fetched::wall).any(has_passed);
         any_has_passed && self.clocks().upper_bound().is_none_or(has_passed)
     }
 
@@ -104,34 +101,34 @@ impl Reports {
     }
 
     pub(crate) fn retain(&self, is_kept: impl Fn(&NodeId) -> bool) {
-        self.contacts.lock().retain(|id, _| is_kept(id));
+        self.fetched.lock().retain(|id, _| is_kept(id));
     }
 
-    /// How long to wait for a member's status. One that sends reports is at most slow, so it gets more time.
+    /// How long to wait for a member's status. A blocked one sends reports, but no status.
     pub(crate) fn patience_for(&self, id: NodeId) -> Duration {
-        let is_free = |contact: &Contact| contact.round_trip.is_some() && !contact.report.is_blocked();
-        if self.contacts.lock().get(&id).is_some_and(is_free) { PATIENCE } else { ASK }
-    }
-
-    /// Fetches the report of a member, and remembers the outcome.
-    pub(crate) async fn fetch(&self, id: NodeId) -> Option<Contact> {
-        let asked = Instant::now();
-        let contact = standby::timeout(PATIENCE, self.ask(id, asked)).await.flatten();
-        let mut contacts = self.contacts.lock();
-        if contacts.get(&id).is_none_or(|known| known.asked <= asked) {
-            match &contact {
-                Some(contact) => drop(contacts.insert(id, contact.clone())),
-                None => drop(contacts.entry(id).and_modify(|known| known.round_trip = None)),
-            }
+        if self.fetched.lock().get(&id).is_some_and(|fetched| fetched.report.is_blocked()) {
+            return SHORT_PATIENCE;
         }
-        contact
+        self.core.contacts.patience_for(id)
     }
 
-    async fn ask(&self, id: NodeId, asked: Instant) -> Option<Contact> {
-        let info = self.core.member(id)?;
-        let answer = self.lanes.control(id, &info).call(&Request::Health, PATIENCE).await;
-        let round_trip = Some(asked.elapsed());
+    /// Fetches the report of a member, and remembers it. A member that does not answer causes only a short wait.
+    pub(crate) async fn fetch(&self, id: NodeId) -> Option<Fetched> {
+        self.fetch_within(id, self.core.contacts.patience_for(id)).await
+    }
+
+    pub(crate) async fn fetch_within(&self, id: NodeId, limit: Duration) -> Option<Fetched> {
+        let lane = self.lanes.control(id, &self.core.member(id)?);
+        let asked = Instant::now();
+        // The lane's own timer waits while the main thread is blocked.
+        let answer = standby::timeout(limit, lane.call(&Request::Health, limit)).await?;
+        self.core.contacts.note_call(id, asked, &answer);
         let Ok(Reply::Health(report)) = answer else { return None };
-        Some(Contact { report: *report, asked, answered: Instant::now(), round_trip })
+        let new = Fetched { report: *report, asked, answered: Instant::now() };
+        let mut fetched = self.fetched.lock();
+        if fetched.get(&id).is_none_or(|known| known.asked <= asked) {
+            fetched.insert(id, new.clone());
+        }
+        Some(new)
     }
 }

@@ -29,7 +29,7 @@ use super::moves;
 use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::Core;
-use crate::node::shared::lanes::{ASK, Lanes};
+use crate::node::shared::lanes::Lanes;
 use crate::repeated::Repeated;
 use crate::sometimes;
 use crate::terms;
@@ -145,8 +145,11 @@ impl Senders {
     async fn ask_one(&self, peer: String) -> Option<Answer> {
         let lane = self.lanes.dial_anew(0, peer);
         let here = moves::here(&self.core);
-        let Ok(Reply::Met { here, known }) = lane.call(&Request::Meet(here), ASK).await else { return None };
-        let Ok(Reply::Status(status)) = lane.call(&Request::Status, ASK).await else { return None };
+        let patience = self.core.contacts.patience_for_stranger();
+        let Ok(Reply::Met { here, known }) = lane.call(&Request::Meet(here), patience).await else {
+            return None;
+        };
+        let Ok(Reply::Status(status)) = lane.call(&Request::Status, patience).await else { return None };
         let members = known.iter().chain([&here]).map(|found| found.node_id).collect();
         Some(Answer { node_id: here.node_id, term: status.term, leader: status.leader, members })
     }

@@ -16,15 +16,20 @@ pub struct PeerReport {
     /// On the primary: how many of its entries the member has not acknowledged. `None` until the member
     /// has acknowledged one in this term.
     pub lag: Option<u64>,
-    /// The time of the latest ping, if the member is a voter and has answered it.
+    /// The latest round trip of a heartbeat or a ping, if the member answers.
     pub round_trip: Option<Duration>,
 }
 
 impl Node {
+    /// Prolongs a time `limit` that suits a data centre, for a request to another machine of the cluster. It may
+    /// need a new connection, or go through the primary.
+    pub fn patience(&self, limit: Duration) -> Duration {
+        limit + self.parts.core.contacts.time_to_connect()
+    }
+
     /// Returns the other members by name. Of two replicas of one server, it returns the newer one.
     pub fn peers(&self) -> BTreeMap<String, PeerReport> {
         let core = &self.parts.core;
-        let contacts = self.parts.peers.reports.contacts();
         let metrics = core.metrics.borrow_watched();
         let lag = |id| {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
@@ -32,7 +37,7 @@ impl Node {
         };
         let others = metrics.membership_config.membership().nodes().filter(|(id, _)| **id != core.id);
         let reports = others.map(|(id, info)| {
-            let round_trip = contacts.get(id).and_then(|contact| contact.round_trip);
+            let round_trip = core.contacts.round_trip(*id);
             (info.name.clone(), PeerReport { node_id: *id, lag: lag(id), round_trip })
         });
         reports.collect()

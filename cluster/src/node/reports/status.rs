@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quorate_machine::Settings;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
@@ -14,7 +13,6 @@ use crate::error::{Code, NodeError};
 use crate::message::{NodeStatus, OptionalPorts, Reply, Request};
 use crate::node::Node;
 use crate::node::requests::mode::settings;
-use crate::node::shared::lanes::ASK;
 use crate::node::shared::log_ids::show_log_id;
 use crate::transport::lane::{AskError, CallError};
 
@@ -214,8 +212,11 @@ impl Node {
         } else {
             Default::default()
         };
+        let silences = if core.is_leader() { core.members() } else { Default::default() };
+        let silent_ms =
+            silences.into_keys().map(|id| (id, core.silence_of(id).map(|it| it.as_millis() as u64)));
+        let silent_ms = silent_ms.collect();
         let metrics = core.metrics.borrow_watched();
-        let heard = metrics.heartbeat.clone().unwrap_or_default();
         Ok(NodeStatus {
             boot_id: Some(core.boot_id),
             node_id: core.id,
@@ -237,10 +238,7 @@ impl Node {
             disk_low: admission.disk.is_low(),
             clock_ahead_ms: clock.ahead(),
             uptime_secs: core.started.elapsed().as_secs(),
-            silent_ms: heard
-                .into_iter()
-                .map(|(id, at)| (id, at.map(|at| at.elapsed().as_millis() as u64)))
-                .collect(),
+            silent_ms,
             heard: heard_of,
             strays,
             checkpoints: state.checkpoints().borrow().clone(),
@@ -339,7 +337,7 @@ impl Node {
         if status.ready {
             return (Some(status), None);
         }
-        let reason = match lanes.to(id, info).call(&Request::WhyNotReady, ASK).await {
+        let reason = match lanes.ask(id, info, &Request::WhyNotReady).await {
             Ok(Reply::WhyNotReady(reason)) => reason,
             // The member has just stopped.
             _ => None,

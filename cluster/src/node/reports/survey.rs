@@ -10,8 +10,6 @@ use crate::message::{Build, Reply, Request, Room};
 use crate::node::Node;
 use crate::transport::lane::AskError;
 
-/// Time limit for one ping. It is long enough to measure a slow network.
-const LIMIT: Duration = Duration::from_secs(2);
 const PINGS: usize = 5;
 /// A busy server delays several pings in a row. So while all are slow, further ones follow for this long.
 const SLOW_PINGS: Duration = Duration::from_millis(1_500);
@@ -81,7 +79,7 @@ impl Node {
         if id == self.node_id() {
             return Ok(self.room());
         }
-        match self.parts.lanes.to(id, info).call(&Request::Room, LIMIT).await? {
+        match self.parts.lanes.ask(id, info, &Request::Room).await? {
             Reply::Room(room) => Ok(room),
             _ => Err(AskError::WrongReply { peer: info.peer.clone() }),
         }
@@ -98,14 +96,17 @@ impl Node {
     async fn ping(&self, id: NodeId, info: &NodeInfo) -> Result<Ping, AskError> {
         let lane = self.parts.lanes.dial_anew(id, info.peer.clone());
         let mut best = Ping { round_trip: Duration::MAX, clock_offset_ms: 0 };
+        let patience = self.parts.core.contacts.patience_for(id);
         let end = Instant::now() + SLOW_PINGS;
         for count in 0.. {
-            if count >= PINGS && (best.round_trip < self.timing().election.0 / 10 || Instant::now() >= end) {
+            // The first ping includes the handshake.
+            let is_late = count >= 2 && Instant::now() >= end;
+            if is_late || count >= PINGS && best.round_trip < self.timing().election.0 / 10 {
                 break;
             }
             let begun = Instant::now();
             let sent = self.parts.requests.clock.wall();
-            let Reply::Clock(theirs) = lane.call(&Request::Clock, LIMIT).await? else {
+            let Reply::Clock(theirs) = lane.call(&Request::Clock, patience).await? else {
                 return Err(AskError::WrongReply { peer: info.peer.clone() });
             };
             let round_trip = begun.elapsed();

@@ -81,7 +81,7 @@ impl Admission {
 
     /// The maximum time without a commit, while entries wait, for a primary that works.
     pub(crate) fn stall_limit(&self) -> Duration {
-        commit_limit(self.core.recent())
+        commit_limit(self.core.silence_limit())
     }
 
     /// Checks that this server, as the primary, can commit.
@@ -91,10 +91,15 @@ impl Admission {
         }
         if self.stalled.load(Ordering::Relaxed) {
             let limit = self.stall_limit();
+            let remedy = match self.core.slow_link() {
+                Some(advice) => format!("The cause may be that {advice}"),
+                None => {
+                    "To find the cause, run `quorate cluster status` and read the servers' logs".to_owned()
+                }
+            };
             let text = format!(
-                "the primary cannot commit: no majority has had its entries on disk for more than {limit:?}. \
-                 It rejects writes until then. To find the cause, run `quorate cluster status` and read the \
-                 servers' logs"
+                "the primary cannot commit: no majority has had its entries on disk for more than {limit:.0?}. \
+                 It rejects writes until then. {remedy}"
             );
             return Err(NodeError::not_applied(Code::NoPrimary, text).retry_after(500));
         }

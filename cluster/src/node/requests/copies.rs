@@ -29,8 +29,6 @@ use crate::node::shared::lanes::Lanes;
 const MAX_WAITING: usize = 4096;
 /// The pause after the first round of a request. It doubles up to [`RETRY_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
-/// Time limit for a round.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For each voter, the revision up to which it is known to have all commands on disk.
 type Synced = BTreeMap<NodeId, u64>;
@@ -123,7 +121,7 @@ impl Copies {
         let lane = self.lanes.to(id, &self.core.member(id)?);
         tokio::select! {
             biased;
-            answer = lane.call(&Request::Synced, ROUND_TIMEOUT) => match answer {
+            answer = lane.call(&Request::Synced, self.core.timing.answer_limit()) => match answer {
                 Ok(Reply::Synced(synced)) => Some(synced),
                 _ => None,
             },

@@ -2,16 +2,12 @@
 //! client reach different servers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use crate::message::{Reply, Request};
 use crate::node::Node;
-
-/// Time limit for the answers. It delays only a cursor that no live server knows.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The cursors that a server has given to its clients.
 pub trait CursorTable: Send + Sync {
@@ -32,7 +28,8 @@ impl Node {
         let mut answers = FuturesUnordered::new();
         for (id, info) in others {
             let lane = self.parts.lanes.to(id, &info);
-            answers.push(async move { lane.call(&Request::Cursor(cursor), PATIENCE).await });
+            let patience = self.parts.core.contacts.patience_for(id);
+            answers.push(async move { lane.call(&Request::Cursor(cursor), patience).await });
         }
         loop {
             if let Ok(Reply::Cursor(Some(key))) = answers.next().await? {

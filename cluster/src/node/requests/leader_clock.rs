@@ -10,8 +10,8 @@ use quorate_service::Millis;
 
 use crate::clock::{Clock, LoggedClock};
 use crate::downtime::{Downtime, DowntimeClock};
-use crate::node::options::Timing;
 use crate::node::peers::reports::Reports;
+use crate::timing::Timing;
 use crate::uptime::{Times, UptimeClock};
 
 /// The clocks that an entry carries.
@@ -81,7 +81,10 @@ impl LeaderClock {
         let clocks = self.reports.clocks();
         // The estimates miss a suspend, so the voters must be asked if this server's clock is far ahead of them.
         let may_be_stale = clocks.lower_bound().is_some_and(|reached| self.wall() >= reached + SAME_TIME);
-        if !(may_be_stale && self.downtime.is_unsettled(term)) {
+        // If the clocks disagree, a voter that has not reported yet may decide between them.
+        let bounds = clocks.lower_bound().zip(clocks.upper_bound());
+        let is_undecided = bounds.is_some_and(|(least, most)| most >= least + SAME_TIME);
+        if !((may_be_stale || is_undecided) && self.downtime.is_unsettled(term)) {
             self.measure_downtime(term, &clocks);
         }
     }

@@ -8,7 +8,8 @@
 //! ReadIndex (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, §6.4): the primary notes its
 //! commit index and confirms with a round of heartbeats that it still leads. The reader then waits
 //! until that index is applied. One round serves all reads that were waiting when it began.
-//! openraft runs the round, and [`crate::confirmations`] must agree with its result.
+//! openraft provides the index and sends the heartbeats, but only [`crate::confirmations`] proves that a quorum
+//! has answered them.
 //!
 //! A read joins a [`Group`] only while that waits for its round, so it never uses an earlier round.
 
@@ -16,9 +17,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 use quorate_policy::quorum::Quorum;
 use quorate_service::Millis;
@@ -32,7 +33,7 @@ use super::group::Group;
 use super::leader_clock::LeaderClock;
 use crate::clock::Moment;
 use crate::confirmations::{Answered, SendStamp};
-use crate::error::{Attempt, Code, NodeError};
+use crate::error::{Code, NodeError};
 use crate::message::{Reply, Request};
 use crate::node::shared::core::{Core, RETRY_PAUSE};
 use crate::node::shared::lanes::Lanes;
@@ -48,11 +49,11 @@ const OPEN_GROUPS: usize = 4;
 /// Maximum number of rounds in flight. A second round can start while the first is still waiting
 /// for replies.
 const ROUNDS: usize = 2;
+/// The same if the other servers are far away. A read would otherwise wait for a whole round before its own.
+const ROUNDS_IF_FAR: usize = 16;
 /// After a round with this many reads, a second one starts only for at least as many. Reads from other
 /// threads arrive one by one, and would otherwise cause many small rounds.
 const CROWD: usize = 16;
-/// Time limit for a round.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Result<T> = std::result::Result<T, NodeError>;
 
@@ -62,7 +63,7 @@ pub enum ReadLevel {
     /// The state at some moment between the request and the answer. It includes every write that
     /// was acknowledged before the request.
     Linearizable,
-    /// Like `Linearizable`, but the primary uses its lease instead of contacting the voters.
+    /// Like `Linearizable`, but while the primary has its lease, it does not contact the voters.
     /// That is correct only while the servers' clocks run at the same speed.
     Lease,
     /// This server's state, if it is no older than `max_age`. Otherwise the read asks the primary.
@@ -220,7 +221,7 @@ impl Reader {
         };
         let mut last_refusal = None;
         loop {
-            let is_cut_short = Instant::now() + ROUND_TIMEOUT > deadline;
+            let is_cut_short = Instant::now() + self.core.timing.answer_limit() > deadline;
             match self.wait(Kind { lease, catches_up: true }, deadline).await {
                 Ok(Round { index, begun }) => {
                     let stale = matches!(level, ReadLevel::Stale { .. });
@@ -393,52 +394,76 @@ impl Reader {
 
     /// Does a round on the primary.
     async fn local_round(&self, lease: bool) -> Result<Option<LogId>> {
-        let policy = if lease { ReadPolicy::LeaseRead } else { ReadPolicy::ReadIndex };
-        let round = self.core.confirmations.begin_round();
+        let core = &self.core;
+        // On slow links, the lease has run out before the answers arrive. Such a read is an ordinary one.
+        if lease && self.has_lease(core.term()) {
+            let index = self.commit_index(None).await?;
+            // The lease must still hold after the index was read, and belong to its term.
+            if self.has_lease(term_of(&index)) {
+                return Ok(Some(index));
+            }
+        }
+        let round = core.confirmations.begin_round();
+        let index = self.commit_index(Some(Duration::ZERO)).await?;
+        if !self.is_confirmed(term_of(&index), round).await {
+            sometimes::READ_NOT_CONFIRMED.reach();
+            return Err(core.no_primary());
+        }
+        Ok(Some(index))
+    }
+
+    /// Returns the entry that a read waits for. It is at least the primary's first entry, so it has the primary's
+    /// term. openraft sends heartbeats if its last ones are older than `max_age`, or with `None` than its lease.
+    async fn commit_index(&self, max_age: Option<Duration>) -> Result<LogId> {
         let applied = self.state.applied().borrow().log_id;
-        match self.core.raft.get_read_linearizer(policy).await {
+        let option = LinearizerOption::new(max_age, true).with_wait_timeout(self.core.timing.recent());
+        match self.core.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
-                // It is at least the primary's first entry, so it has the primary's term.
                 let index = *linearizer.read_log_id().log_id();
                 debug_assert!(
                     Some(index) >= applied,
                     "a read waits for {index}, but {applied:?} was applied before it"
                 );
-                if !self.is_confirmed(term_of(&index), lease, round).await {
-                    sometimes::READ_NOT_CONFIRMED.reach();
-                    return Err(self.core.no_primary());
-                }
-                Ok(Some(index))
+                Ok(index)
             }
             Err(RaftError::Fatal(e)) => Err(self.lifecycle.broken(&e)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
                 Err(self.core.not_primary())
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(e))) => {
-                let error = self.core.no_primary();
-                Err(NodeError { detail: format!("{e}"), attempt: Attempt::NotApplied, ..error })
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                Err(self.core.no_primary())
             }
         }
     }
 
-    /// Returns whether a quorum has accepted this server as the primary of `term`: within the lease,
-    /// or else in reply to a request that was sent in `round` or later.
-    async fn is_confirmed(&self, term: u64, lease: bool, round: u64) -> bool {
-        let core = &self.core;
-        let lease_time = core.timing.election.1;
-        let is_recent =
-            |sent: &SendStamp| if lease { self.age(sent.at) < lease_time } else { sent.round >= round };
-        let has_quorum = |answered: &Answered| {
-            let sets =
-                core.metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
-            answered.has_quorum(term, core.id, &Quorum::joint(sets), is_recent)
-        };
-        let mut answered = core.confirmations.answered();
+    /// Whether a quorum has accepted this server as the primary of `term`, in answers to requests that count.
+    fn has_quorum(&self, answered: &Answered, term: u64, counts: impl Fn(&SendStamp) -> bool) -> bool {
+        let sets =
+            self.core.metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
+        answered.has_quorum(term, self.core.id, &Quorum::joint(sets), counts)
+    }
+
+    /// Whether a quorum has promised the primary of `term` to vote for nobody else yet.
+    fn has_lease(&self, term: u64) -> bool {
+        let lease = self.core.timing.lease();
+        self.has_quorum(&self.core.confirmations.answered().borrow(), term, |sent| self.age(sent.at) < lease)
+    }
+
+    /// Waits until a quorum has answered requests of `term` that were sent in `round` or later. Returns false if
+    /// that does not happen in time, or if another server leads by then.
+    async fn is_confirmed(&self, term: u64, round: u64) -> bool {
+        let has_quorum = |answered: &Answered| self.has_quorum(answered, term, |sent| sent.round >= round);
+        let mut answered = self.core.confirmations.answered();
         if has_quorum(&answered.borrow()) {
             return true;
         }
-        // The heartbeats of this round may still be on their way.
-        !lease && matches!(timeout(lease_time, answered.wait_for(has_quorum)).await, Ok(Ok(_)))
+        // The heartbeats of this round are still on their way.
+        let confirmed = async { answered.wait_for(has_quorum).await.is_ok() };
+        tokio::select! {
+            biased;
+            confirmed = timeout(self.core.timing.answer_limit(), confirmed) => confirmed == Ok(true),
+            () = self.core.succeeded(self.core.id) => false,
+        }
     }
 
     /// Does a round through the primary, node `id`.
@@ -450,7 +475,7 @@ impl Reader {
         let request = Request::ReadIndex { lease };
         let answer = tokio::select! {
             biased;
-            answer = lane.call(&request, ROUND_TIMEOUT) => answer,
+            answer = lane.call(&request, 2 * self.core.timing.answer_limit()) => answer,
             // Stop waiting when another server has become the primary. A hanging primary would
             // otherwise block the few rounds.
             () = self.core.succeeded(id) => {
@@ -516,7 +541,8 @@ pub(crate) async fn run(reader: Arc<Reader>, inbox: Inbox) {
     let mut rounds = FuturesUnordered::new();
     let mut last_reads = 0;
     loop {
-        let room = rounds.len() < ROUNDS;
+        let is_far = reader.core.contacts.longest_round_trip() >= reader.core.timing.heartbeat;
+        let room = rounds.len() < if is_far { ROUNDS_IF_FAR } else { ROUNDS };
         let is_alone = last_reads <= 1 && rounds.is_empty();
         let wanted = if rounds.is_empty() || last_reads < CROWD { 1 } else { last_reads };
         let Queue { groups, reads, .. } = tokio::select! {

@@ -22,11 +22,12 @@ use tokio::time::Instant;
 use super::missing_members::LastSearch;
 use crate::acknowledged::Acknowledged;
 use crate::confirmations::Confirmations;
+use crate::contacts::Contacts;
 use crate::error::{Code, NodeError};
 use crate::message::{BootId, Removal};
-use crate::node::options::Timing;
 use crate::raft_network::PeerNetwork;
 use crate::stages::{self, Stage};
+use crate::timing::Timing;
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -58,16 +59,19 @@ pub(crate) struct Core {
     /// Set when the cluster has confirmed that this server was removed from the membership.
     removed: watch::Sender<Option<Removal>>,
     pub(crate) last_search: LastSearch,
-    /// Advice for the operator while the link to a voter is too slow for the timeouts.
+    /// Advice for the operator while the link to a voter and the disk are too slow for the settings.
     slow_link: Mutex<Option<String>>,
     /// The round trip to the nearest quorum, without the delays of busy servers.
     distance: Mutex<Duration>,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) confirmations: Confirmations,
+    pub(crate) contacts: Contacts,
     /// Whether this server leads but gets no answer from a majority. Its heartbeats then say so.
     pub(crate) quorum_lost: Arc<AtomicBool>,
-    /// Whether it pauses its heartbeats for that reason.
+    /// Whether it sends nothing for that reason, so that the others can elect.
     pub(crate) silent: Arc<AtomicBool>,
+    /// See [`PeerNetwork::wanted_term`].
+    pub(crate) wanted_term: Arc<Mutex<Option<u64>>>,
     snapshots: watch::Sender<()>,
     /// The last term in which a leader was observed, and since when. It may be this server.
     reign: Mutex<(u64, Instant)>,
@@ -100,6 +104,8 @@ impl Core {
             distance: Mutex::default(),
             acknowledged: network.acknowledged.clone(),
             confirmations: network.confirmations.clone(),
+            contacts: network.contacts.clone(),
+            wanted_term: Arc::clone(&network.wanted_term),
             quorum_lost: Arc::clone(&network.quorum_lost),
             silent: Arc::clone(&network.silent),
             snapshots: network.snapshots.clone(),
@@ -180,9 +186,24 @@ impl Core {
             if voters.iter().flatten().all(|id| *id == self.id) {
                 return Duration::ZERO;
             }
-            (metrics.current_term, metrics.last_quorum_acked.as_ref().map(|at| at.elapsed()))
+            (metrics.current_term, self.contacts.quorum_accepted(self.id, metrics.current_term, voters))
         };
-        acked.unwrap_or_else(|| self.led_for(term))
+        acked.map_or_else(|| self.led_for(term), |at| at.elapsed())
+    }
+
+    /// Whether this server leads, but openraft refuses its writes because its lease has run out.
+    pub(crate) fn lacks_write_lease(&self) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let has_run_out =
+            metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() >= self.timing.promise());
+        let has_peers = metrics.membership_config.membership().voter_ids().any(|id| id != self.id);
+        metrics.current_leader == Some(self.id) && has_peers && has_run_out
+    }
+
+    /// A primary fails if a quorum does not answer or commit for this long. A new one needs up to five round trips
+    /// for its first commit: three to connect, one to find where the logs differ, and one for the entry.
+    pub(crate) fn silence_limit(&self) -> Duration {
+        self.recent().max(5 * self.distance())
     }
 
     /// Returns for how long the leader of `term` has been observed. The first call counts as the
@@ -244,10 +265,18 @@ impl Core {
         id == self.id || self.silence_of(id).is_some_and(|silence| silence < self.recent())
     }
 
-    /// On the primary: the time since it sent the last request that `id` has answered.
+    /// On the primary: the time since `id` has last accepted it, if it has in this term.
     pub(crate) fn silence_of(&self, id: NodeId) -> Option<Duration> {
-        let metrics = self.metrics.borrow_watched();
-        metrics.heartbeat.as_ref()?.get(&id).copied().flatten().map(|at| at.elapsed())
+        let term = self.leading_term()?;
+        if id == self.id {
+            return Some(self.quorum_age());
+        }
+        self.contacts.accepted(id, term).map(|at| at.elapsed())
+    }
+
+    /// On the primary: for how long `id` has not been [alive](Self::alive).
+    pub(crate) fn missed_for(&self, id: NodeId) -> Duration {
+        self.contacts.missed_for(id, self.term(), self.recent())
     }
 
     /// On the primary: the last log index that each member is known to have.
@@ -376,6 +405,10 @@ impl Core {
         *self.slow_link.lock() = advice;
     }
 
+    pub(crate) fn slow_link(&self) -> Option<String> {
+        self.slow_link.lock().clone()
+    }
+
     pub(crate) fn note_distance(&self, distance: Duration) {
         *self.distance.lock() = distance;
     }
@@ -387,7 +420,7 @@ impl Core {
 
     /// Describes what prevents an election and what the operator can do, if this server knows.
     pub(crate) fn why_no_primary(&self) -> Option<String> {
-        self.describe_missing().or_else(|| self.slow_link.lock().clone())
+        self.describe_missing().or_else(|| self.slow_link())
     }
 
     /// Describes the members that this server cannot find, where it looked, and what the operator

@@ -8,12 +8,9 @@ use parking_lot::Mutex;
 use quorate_storage::raft_types::{NodeId, NodeInfo};
 
 use crate::message::{NodeStatus, Reply, Request};
-use crate::raft_network::{Link, PeerNetwork};
+use crate::raft_network::{Member, PeerNetwork};
 use crate::transport::frame::{ClusterId, Route};
-use crate::transport::lane::{AskError, Lane};
-
-/// Time limit for short requests. A peer that does not answer within it counts as unreachable.
-pub(crate) const ASK: Duration = Duration::from_millis(500);
+use crate::transport::lane::{AskError, CallError, Lane};
 
 /// The lanes to all members. A lane is created when it is first needed, and replaced when the
 /// address of the peer changes.
@@ -74,9 +71,9 @@ impl Lanes {
         self.network.laggards.send_replace(members.into_iter().collect());
     }
 
-    /// Creates a separate link to a member, for a snapshot.
-    pub(crate) fn for_snapshot(&self, id: NodeId, info: &NodeInfo) -> Link {
-        self.network.link(id, info, false)
+    /// Returns a member as the receiver of a snapshot.
+    pub(crate) fn for_snapshot(&self, id: NodeId, info: &NodeInfo) -> Member {
+        self.network.link(id, info, false).member
     }
 
     /// Returns a member's current address: the one in its membership entry `info`, unless it was
@@ -91,9 +88,19 @@ impl Lanes {
         self.network.addresses.found(id, &info.peer, peer)
     }
 
+    /// Sends a short request to a member, and waits as long as that member needs, if it answers at all.
+    pub(crate) async fn ask(
+        &self,
+        id: NodeId,
+        info: &NodeInfo,
+        request: &Request,
+    ) -> Result<Reply, CallError> {
+        self.to(id, info).call(request, self.network.contacts.patience_for(id)).await
+    }
+
     /// Asks another member for its status.
     pub(crate) async fn status(&self, id: NodeId, info: &NodeInfo) -> Result<NodeStatus, AskError> {
-        self.status_within(id, info, ASK).await
+        self.status_within(id, info, self.network.contacts.patience_for(id)).await
     }
 
     pub(crate) async fn status_within(
@@ -110,7 +117,8 @@ impl Lanes {
 
     /// Returns whether the node `id` answers at `peer` and reports `peer` as its own address.
     pub(crate) async fn answers_at(&self, id: NodeId, peer: &str) -> bool {
-        match self.dial_anew(id, peer.to_owned()).call(&Request::Status, ASK).await {
+        let patience = self.network.contacts.patience_for(id);
+        match self.dial_anew(id, peer.to_owned()).call(&Request::Status, patience).await {
             Ok(Reply::Status(status)) => status.node_id == id && status.info.peer == peer,
             _ => false,
         }

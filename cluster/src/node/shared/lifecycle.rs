@@ -179,7 +179,6 @@ impl Lifecycle {
     /// Fences this server: from now on it neither votes nor serves.
     pub(crate) fn fence(&self) {
         self.fenced.store(true, Ordering::Relaxed);
-        self.core.raft.runtime_config().elect(false);
     }
 
     /// Fails if this server is fenced.

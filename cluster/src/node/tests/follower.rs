@@ -13,7 +13,7 @@ async fn a_primary_that_never_commits_does_not_stay_primary() {
     let node = start().await;
     let parts = &node.parts;
     // Otherwise this server, the only voter, would elect itself again.
-    parts.core.raft.runtime_config().elect(false);
+    parts.lifecycle.stop();
     tokio::time::pause();
     let hear = async || {
         let heartbeat = Append {

@@ -54,7 +54,7 @@ async fn a_read_whose_last_retry_runs_out_of_time_says_that_there_is_no_primary(
     let node = start().await;
     let parts = &node.parts;
     // A server that has voted for another one, and does not elect itself again.
-    parts.core.raft.runtime_config().elect(false);
+    parts.lifecycle.stop();
     let heartbeat = Append {
         vote: Vote::new_committed(9, 2),
         prev_log_id: None,

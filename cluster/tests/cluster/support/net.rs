@@ -9,13 +9,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use quorate_cluster::transport::{Dial, Listen, Stream};
+use quorate_cluster::transport::{Dial, Listen, Stream, connect_patiently};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
-/// The same as for plain TCP.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The least time that data takes. Without it, simulated time would stand still while servers talk.
 const LATENCY: Duration = Duration::from_millis(1);
 const CHUNK: usize = 16 << 10;
@@ -233,11 +231,16 @@ impl Dial for NetDial {
             if there.now().refused || backlog.is_closed() {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            let open = async {
-                there.until(|link| !link.cut).await;
-                back.until(|link| !link.cut).await;
+            let open = async || {
+                for direction in [&there, &back] {
+                    direction.until(|link| !link.cut).await;
+                    if !direction.now().delay.is_zero() {
+                        sleep(direction.now().delay).await;
+                    }
+                }
+                Ok(())
             };
-            timeout(CONNECT_TIMEOUT, open).await.map_err(|_| io::ErrorKind::TimedOut)?;
+            connect_patiently(open).await?;
             let ((client, near), (server, far)) = (duplex(4 * CHUNK), duplex(4 * CHUNK));
             backlog.send(server).map_err(|_| io::ErrorKind::ConnectionRefused)?;
             let ((near_reader, near_writer), (far_reader, far_writer)) = (split(near), split(far));

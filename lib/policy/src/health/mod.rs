@@ -47,7 +47,7 @@ pub struct View {
     pub hears_primary: bool,
     /// After this time, a silent server counts as unreachable.
     pub silence_limit: Duration,
-    /// The longest election timeout.
+    /// The election timeout in force.
     pub election_timeout: Duration,
     /// Its own report.
     pub own: HealthReport,
@@ -148,7 +148,7 @@ fn delays_campaign(view: &View, causes: &BTreeSet<Cause>, recent: &Recent) -> bo
     let has_stepped_down = view.own.gave_way.as_ref().is_some_and(|(_, ago)| *ago < PROBATION);
     let should =
         is_unfit.iter().any(|cause| causes.contains(cause)) || !view.own.disk_works() || has_stepped_down;
-    should && recent.leaderless < 3 * view.election_timeout
+    should && recent.leaderless < 2 * view.election_timeout
 }
 
 /// Only a primary and a low server act on this.

@@ -107,7 +107,7 @@ impl Runner {
             leader: Some(self.leader),
             hears_primary: self.hears_primary,
             silence_limit: Duration::from_secs(1),
-            election_timeout: Duration::from_millis(500),
+            election_timeout: Duration::from_millis(750),
             own: self.servers.remove(&1).ok_or("server 1 is missing")?.report,
             peers: self.servers,
         };

@@ -65,7 +65,8 @@ fn a_finding_appears_only_beyond_its_limit() {
     assert!(codes(|_| ()).is_empty());
     assert!(text(|facts| facts.backups.every_ms = Some(3_600_000)).contains("[no_backup]"));
     assert_eq!(codes(|it| it.checkup.inodes_free = Some(999)), ["low_resources"]);
-    assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(31_000)), ["timeouts"]);
+    assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(1_001_000)), ["timeouts"]);
+    assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(600_000)), [""; 0]);
     assert_eq!(codes(|it| it.checkup.links[0].round_trip_us = Some(1_000)), ["clock_offset"]);
     assert_eq!(codes(|it| it.memory_bytes = Some(500)), ["low_memory"]);
     assert_eq!(codes(|it| it.health_causes = vec!["slow_reads".to_owned()]), ["unhealthy"]);

@@ -77,7 +77,9 @@ fn manager_url<'a>(app: &App, nodes: &'a [Node], dev: Option<&'a [DevProcess]>) 
 
 async fn manager(app: &App, url: Option<&str>) -> Result<Option<ManagerStatus>, String> {
     let Some(url) = url else { return Ok(None) };
-    let status = ask(app, POLL_LIMIT, |client| client.get(paths::url(url, paths::manager::STATUS))).await;
+    let status =
+        ask(app, app.node.patience(POLL_LIMIT), |client| client.get(paths::url(url, paths::manager::STATUS)))
+            .await;
     status.map(Some).map_err(|cause| format!("the manager at {url} does not answer: {cause}"))
 }
 

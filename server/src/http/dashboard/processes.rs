@@ -39,5 +39,5 @@ async fn memory_of(app: &App, member: &Node) -> Memory {
         return own_memory();
     }
     let url = paths::url(&member.url, paths::cluster::MEMORY);
-    ask(app, POLL_LIMIT, |client| client.get(url)).await.unwrap_or_default()
+    ask(app, app.node.patience(POLL_LIMIT), |client| client.get(url)).await.unwrap_or_default()
 }

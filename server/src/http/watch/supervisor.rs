@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::KEEP_ALIVE;
 use super::hub::{GROUPS, Hub};
 
-/// A watch ends if no quorum has confirmed this server's state for this time.
+/// A watch ends if no quorum has confirmed this server's state for this time. Slow links add to it.
 const CUT_OFF: Duration = Duration::from_secs(3);
 
 /// Runs the watches while the server runs.
@@ -49,11 +49,12 @@ async fn confirm(hub: &Hub, node: &Node) -> Infallible {
     loop {
         sleep(pause).await;
         let asked = Instant::now();
-        let deadline = (confirmed + CUT_OFF).max(asked + pause / 2);
+        let cut_off = node.patience(CUT_OFF);
+        let deadline = (confirmed + cut_off).max(asked + pause / 2);
         // Each watch begins with a confirmation of its own.
         if hub.open_watches() == 0 || node.read_point(ReadLevel::Linearizable, deadline).await.is_ok() {
             confirmed = Instant::now();
-        } else if confirmed.elapsed() + pause > CUT_OFF {
+        } else if confirmed.elapsed() + pause > cut_off {
             hub.end(pause);
         }
     }

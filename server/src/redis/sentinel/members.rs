@@ -142,8 +142,9 @@ impl Members {
     }
 
     async fn update(&self, id: NodeId, info: &NodeInfo) {
-        let mut report =
-            timeout(ASK, self.ask(&info.url)).await.unwrap_or(MemberProbe::failed(Health::Silent));
+        let mut report = timeout(self.node.patience(ASK), self.ask(&info.url))
+            .await
+            .unwrap_or(MemberProbe::failed(Health::Silent));
         let mut reports = self.reports.lock();
         if report.health != Health::Ready {
             report.ready = reports.get(&id).and_then(|last| last.ready);

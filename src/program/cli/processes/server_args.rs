@@ -49,8 +49,8 @@ pub(crate) struct ServerFlags {
     /// [default: 10000]
     #[arg(long, value_name = "N", value_parser = config::whole(0..=u64::MAX), help_heading = DISK)]
     log_keep: Option<u64>,
-    /// A follower starts an election after 3 to 4 times this long without a heartbeat. Must be at least
-    /// 1.5 times --heartbeat, and the same on all servers [default: 150ms]
+    /// A follower waits at least 3 times this long for a heartbeat, and at least 450ms. The wait adapts, so
+    /// set this only if a round trip plus a sync takes over 1s. At least 1.5 times --heartbeat [default: 150ms]
     #[arg(long, value_name = "TIME", value_parser = config::duration, help_heading = TIMING)]
     election_timeout: Option<Duration>,
     /// Interval of the primary's heartbeats, at least 1ms. Must be the same on all servers

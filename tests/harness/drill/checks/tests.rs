@@ -108,8 +108,9 @@ fn a_peak_is_no_growth() {
 fn silence_shows_neither_a_fault_nor_health() {
     let sight = Sight { metrics: [("S1".to_owned(), String::new())].into(), ..Sight::default() };
     assert_eq!(sight.shows(Symptom::Unreachable, "S1"), [false; 3]);
-    for symptom in [Symptom::FullDisk, Symptom::SlowDisk(None), Symptom::BadLink, Symptom::Dns] {
+    for symptom in [Symptom::FullDisk, Symptom::SlowDisk(None), Symptom::Dns] {
         assert_eq!(sight.shows(symptom, "S1")[1..], [false; 2]);
     }
+    assert!(!sight.shows(Symptom::BadLink, "S1")[2]);
     assert_eq!(sight.is_clean("S1"), [false, true, false]);
 }

@@ -333,7 +333,8 @@ impl Joins {
         let is_needed = !self.core.quorum().is_met(|voter| *voter != id && self.core.alive(*voter));
         if !is_needed && id != self.core.id && known.peer != info.peer {
             // Otherwise the member would never learn of its move, and could not return to the old address.
-            let answer = self.lanes.dial_anew(id, info.peer.clone()).call(&Request::Clock, REACH).await;
+            let patience = REACH + self.core.contacts.time_to_connect();
+            let answer = self.lanes.dial_anew(id, info.peer.clone()).call(&Request::Clock, patience).await;
             if let Err(error) = answer {
                 let text = format!("the primary cannot reach the new address of {}: {error}", info.name);
                 return Err(NodeError::not_applied(Code::Failed, text).retry_after(500));
@@ -453,7 +454,7 @@ impl Joins {
     /// Adds a removed server that is still running as a learner again, with its data, if the
     /// membership's log id is still `seen`. Returns the new log id of the membership.
     pub(crate) async fn take_back(&self, name: &str, seen: LogId) -> Result<LogId> {
-        let patience = Instant::now() + REPORT_WAIT;
+        let patience = Instant::now() + REPORT_WAIT + self.core.contacts.time_to_connect();
         let (id, info) = loop {
             match self.removed.named(name) {
                 Some(server) => break server,

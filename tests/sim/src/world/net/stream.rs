@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Buf as _;
 use futures_util::future::BoxFuture;
@@ -16,9 +15,6 @@ use super::socket::{Phase, SocketId};
 use super::tcp;
 use crate::world::host::Host;
 use crate::world::process::is_zombie;
-
-/// As in the product's `TcpDial`.
-const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects to `HOST:PORT`, without a time limit.
 pub(crate) async fn connect(address: &str) -> io::Result<Stream> {
@@ -158,7 +154,7 @@ pub(crate) struct Network;
 impl Dial for Network {
     fn dial<'a>(&'a self, peer: &'a str) -> BoxFuture<'a, io::Result<Box<dyn transport::Stream>>> {
         Box::pin(async move {
-            let stream = tokio::time::timeout(DIAL_TIMEOUT, connect(peer)).await??;
+            let stream = transport::connect_patiently(|| connect(peer)).await?;
             Ok(Box::new(stream) as Box<dyn transport::Stream>)
         })
     }
