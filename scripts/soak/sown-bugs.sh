@@ -60,8 +60,6 @@ copy_tree
 cd "$work/tree"
 # Not the usual directory: cargo would take a patched crate for the user's own.
 export CARGO_TARGET_DIR=$work/target
-# Here, more optimisation costs more time than it saves.
-export CARGO_PROFILE_SIM_LTO=off CARGO_PROFILE_SIM_OPT_LEVEL=2 CARGO_PROFILE_SIM_CODEGEN_UNITS=8
 
 # build PROGRAM: builds the simulator of the copy, and stores it under that path.
 build() {

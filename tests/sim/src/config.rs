@@ -1,6 +1,7 @@
 //! What a seed draws for the cluster as a whole. The clients, the detectors and the faults draw
 //! their own parts.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -21,6 +22,8 @@ pub(crate) struct Config {
     pub(crate) witness: bool,
     pub(crate) passive: bool,
     pub(crate) timing: Timing,
+    /// Settings that differ from `timing`, by the name of the server.
+    pub(crate) other_timings: BTreeMap<String, Timing>,
     pub(crate) log_keep: u64,
     pub(crate) log: LogOptions,
     /// The longest time of a packet on a healthy link, in milliseconds.
@@ -43,6 +46,8 @@ pub(crate) struct Config {
     pub(crate) quiet: bool,
     /// Whether empty servers found the cluster together, as with `--peers`.
     pub(crate) founds: bool,
+    /// Whether slow links, slow disks and pauses last for the whole run, in place of the other faults.
+    pub(crate) weather: bool,
 }
 
 impl Config {
@@ -58,12 +63,12 @@ impl Config {
             witness: servers > 2 && rng.random_ratio(1, 4),
             passive: rng.random_ratio(1, 4),
             timing: Timing { heartbeat, election: (election, 2 * election) },
+            other_timings: BTreeMap::new(),
             log_keep: pick(rng, &[0, 1, 5, 20, 100, LOG_KEEP]),
             log: LogOptions {
                 chunk_bytes: pick(rng, &[8, 32, 64, 256]) << 10,
                 cache_bytes: pick(rng, &[1, 16, 1_024]) << 10,
             },
-            // A round trip must be shorter than a heartbeat.
             latency: pick(rng, &[1, 2, 5, 10]),
             sync_time: 0..=pick(rng, &[1, 3, 10, 30]),
             drift: pick(rng, &[0.0, 0.0, 0.001, 0.2]),
@@ -76,7 +81,35 @@ impl Config {
             buggy: seed % 6 == 1,
             quiet: false,
             founds: false,
+            weather: false,
         }
+    }
+
+    /// The default settings. In a third of the seeds, some servers have another election timeout.
+    pub(crate) fn for_weather() -> Self {
+        let rng = &mut world::rng("weather's cluster");
+        let servers = pick(rng, &[3, 3, 3, 5]);
+        let mut other_timings = BTreeMap::new();
+        if rng.random_ratio(1, 3) {
+            for number in 1..=rng.random_range(1..servers) {
+                let election = Duration::from_millis(pick(rng, &[300, 1_000]));
+                let timing = Timing { election: (election, 2 * election), ..Timing::default() };
+                other_timings.insert(format!("S{number}"), timing);
+            }
+        }
+        Self {
+            servers,
+            witness: rng.random_ratio(1, 5),
+            passive: rng.random_ratio(1, 5),
+            other_timings,
+            quiet: false,
+            weather: true,
+            ..Self::quiet()
+        }
+    }
+
+    pub(crate) fn timing_of(&self, server: &str) -> Timing {
+        self.other_timings.get(server).copied().unwrap_or(self.timing)
     }
 
     /// Three servers with the default settings.
@@ -87,6 +120,7 @@ impl Config {
             witness: false,
             passive: false,
             timing: Timing::default(),
+            other_timings: BTreeMap::new(),
             log_keep: LOG_KEEP,
             log: LogOptions { chunk_bytes: 1 << 20, ..LogOptions::default() },
             latency: 1,
@@ -99,6 +133,7 @@ impl Config {
             buggy: false,
             quiet: true,
             founds: false,
+            weather: false,
         }
     }
 }
@@ -112,6 +147,9 @@ impl fmt::Display for Config {
             f,
             "servers {servers}{witness}, spares {spares}, {mode}, heartbeat {heartbeat:?}, log-keep {log_keep}"
         )?;
+        for (name, timing) in &self.other_timings {
+            write!(f, ", election timeout {:?} on {name}", timing.election.0)?;
+        }
         f.write_str(if self.coordinates { ", with locks" } else { "" })?;
         f.write_str(if self.jobs { ", with jobs" } else { "" })?;
         f.write_str(if self.buggy { ", with a buggy service" } else { "" })?;

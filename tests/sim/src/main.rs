@@ -25,6 +25,7 @@ mod server;
 mod sometimes;
 #[cfg(test)]
 mod tests;
+mod weather;
 mod worklog;
 mod world;
 

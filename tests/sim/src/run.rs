@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::faults::{self, Line};
 use crate::world::{self, Broken, Host, net, trace};
-use crate::{agent, founding, liveness, second_cluster};
+use crate::{agent, founding, liveness, second_cluster, weather};
 
 /// Unoptimised futures overflow a smaller stack.
 pub(crate) const STACK: usize = 64 << 20;
@@ -147,7 +147,13 @@ impl Run {
         if !self.quiet && self.seed % 10 == 9 {
             return founding::run(&self.without).await;
         }
-        let config = if self.quiet { Config::quiet() } else { Config::draw(self.seed) };
+        let config = if self.quiet {
+            Config::quiet()
+        } else if self.seed % 10 == 7 {
+            Config::for_weather()
+        } else {
+            Config::draw(self.seed)
+        };
         trace!("{config:?}");
         faults::tell(None, &config);
         net::set_latency(config.latency);
@@ -156,6 +162,10 @@ impl Run {
         cluster.machines.iter().for_each(|machine| agent::boot(cluster, machine));
         agent::form(cluster).await?;
         clients.start();
+        if cluster.config.weather {
+            weather::run(cluster, &clients).await?;
+            return clients.finish().await;
+        }
         let rng = &mut world::rng("liveness");
         for storm in faults::draw(cluster, &self.without) {
             storm.run(cluster).await;

@@ -145,7 +145,7 @@ fn configure(cluster: &Cluster, machine: &Machine, launch: Launch) -> Builder {
         .join(machine.peers(cluster))
         .rejoin(true)
         .witness(machine.witness)
-        .timing(cluster.config.timing)
+        .timing(cluster.config.timing_of(machine.name()))
         .log_keep(cluster.config.log_keep)
         .incarnation(launch.incarnation);
     if cluster.config.coordinates {

@@ -34,6 +34,12 @@ impl Plan {
     /// Returns the same plan each time.
     pub(crate) fn of(cluster: &Cluster) -> Self {
         let (config, rng) = (&cluster.config, &mut world::rng("agent"));
+        if config.weather {
+            return Self::with_defaults(
+                cluster,
+                if rng.random() { Management::Nodes } else { Management::Operator },
+            );
+        }
         let [gfd, first, second] = [(); 3].map(|()| rng.random_range(0..cluster.machines.len()));
         let restart = if rng.random() { Restart::OnCommand } else { Restart::Always };
         let management = match rng.random_range(0..10) {
@@ -53,6 +59,17 @@ impl Plan {
         let heartbeat = rng.random_range(if management == Management::Nodes { 200..=500 } else { 80..=300 });
         let remove_after = (!config.quiet && rng.random_ratio(1, 3)).then_some("1s");
         Self { management, heartbeat: Duration::from_millis(heartbeat), settings, remove_after }
+    }
+
+    fn with_defaults(cluster: &Cluster, management: Management) -> Self {
+        let config = &cluster.config;
+        let settings = [
+            ("stabilization", "5s".to_owned()),
+            ("target-size", (config.servers - usize::from(config.witness)).to_string()),
+            ("checkpoint-interval", "60s".to_owned()),
+            ("mode", mode(config.passive)),
+        ];
+        Self { management, heartbeat: Duration::from_millis(250), settings, remove_after: None }
     }
 
     pub(crate) fn is_managed(&self) -> bool {

@@ -26,6 +26,7 @@ use tokio::time::sleep;
 use self::kind::Kind;
 pub(crate) use self::network::heal_links;
 pub(crate) use self::process::power_on;
+pub(crate) use self::split::answers;
 pub(crate) use self::story::{Line, story, tell};
 use self::strike::{Strike, Victims};
 use crate::cluster::Cluster;

@@ -57,7 +57,7 @@ pub(super) async fn split(mut strike: Strike) {
     for _ in 0..SHORT_SPLITS {
         split_once(&mut strike, Duration::ZERO, false).await;
     }
-    let (election, stops_clock) = (3 * strike.cluster.config.timing.election.1, strike.rng.random());
+    let (election, stops_clock) = (2 * strike.cluster.config.timing.promise(), strike.rng.random());
     split_once(&mut strike, election, stops_clock).await;
 }
 
@@ -88,7 +88,7 @@ async fn split_once(strike: &mut Strike, longer: Duration, stops_clock: bool) ->
     border.change(Way::In, |link| (link.held_until, link.spread) = (replies, SPREAD));
     sleep(latency).await;
     border.change(Way::Out, |link| link.held_until = end);
-    let lease_end = world::now() + config.timing.election.1.div_f64(1.0 - config.drift);
+    let lease_end = world::now() + config.timing.lease().div_f64(1.0 - config.drift);
     while world::now() < end {
         let level = if stops_clock || world::now() <= lease_end { "linearizable" } else { "lease" };
         for (server, level) in [(primary, level), (pick(&mut strike.rng, &strike.victims), "linearizable")] {
@@ -131,7 +131,7 @@ fn draw_sides(strike: &mut Strike, primary: &'static Machine, voters: &[BTreeSet
     (latest == committed && victims.contains(&primary.host)).then_some(Border { victims, others })
 }
 
-async fn answers(server: &Machine, level: &str) -> bool {
+pub(crate) async fn answers(server: &Machine, level: &str) -> bool {
     let (http, url) = (http::port_client(), format!("{}/v1/journal/get?key=0&read={level}", server.url()));
     http.send(http.get(url)).await.is_ok_and(|response| response.status().is_success())
 }

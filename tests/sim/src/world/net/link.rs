@@ -15,6 +15,8 @@ thread_local! {
 pub(crate) struct Link {
     /// All packets are lost.
     pub(crate) cut: bool,
+    /// Each packet takes this much longer.
+    pub(crate) distance: Duration,
     /// Each connection is slower by its own share of this.
     pub(crate) delay: Duration,
     /// Nothing arrives before this time. Then the connections resume one by one, within `spread`.

@@ -165,7 +165,8 @@ impl Tcp {
         let (from, to) = (self[id].host, self[id.peer()].host);
         let latency = if from == to { 1 } else { self.rng.random_range(1..=self.latency) };
         // The square leaves many connections almost undisturbed, and makes a few very slow.
-        let delay = whole_millis(link(from, to).delay, self[id].share.powi(2));
+        let link = link(from, to);
+        let delay = link.distance + whole_millis(link.delay, self[id].share.powi(2));
         let arrival = now() + Duration::from_millis(latency) + delay;
         if self[id].wire.is_empty() {
             self.arrivals.push(Reverse((arrival, id)));
