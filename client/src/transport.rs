@@ -55,7 +55,7 @@ use super::error::{AttemptEnd, Error};
 use super::hooks::{Call, Hooks};
 use super::pin::{Pin, is_cluster_id};
 use super::problem::{ErrorAction, Received, means_wrong_address};
-use super::request::{Answer, Path, Request};
+use super::request::{Answer, Path, Repeat, Request};
 use super::retry::{Retries, limit_of_wait};
 use super::servers::{self, Route, Servers};
 use super::ticket::Ticket;
@@ -359,9 +359,10 @@ impl Transport {
             *connection = Some(timeout_at(retries.deadline, connections.acquire()).await.ok()?.ok()?);
         }
         let until = retries.attempt_deadline(Instant::now(), extra);
-        Some(match request.is_urgent {
-            true => self.attempt_beside(open, request, server, until, retries.deadline).await,
-            false => self.attempt(request, server, until).await,
+        Some(if request.is_urgent || request.repeat == Repeat::Harmless {
+            self.attempt_beside(open, request, server, until, retries.deadline).await
+        } else {
+            self.attempt(request, server, until).await
         })
     }
 

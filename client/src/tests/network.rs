@@ -137,6 +137,12 @@ async fn the_late_reply_to_a_renewal_counts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_client_writes_although_each_commit_outlasts_an_attempt() {
+    let client = Network::new(|_, _| Host::Slow(2_100 * MS)).client("proxy", false);
+    assert_eq!(client.counter("hits").add(1).await.unwrap().value, 5);
+}
+
+#[tokio::test(start_paused = true)]
 async fn firewalled_members_do_not_prolong_the_hiccup_of_a_proxy() {
     for discovers in [true, false] {
         let network = Network::new(|name, now| match name {

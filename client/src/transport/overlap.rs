@@ -1,6 +1,6 @@
-//! Lets the attempts of a renewal overlap.
+//! Lets the attempts of a command or a renewal overlap.
 //!
-//! A renewal must soon leave a hung server, so its attempts are short. On an overloaded cluster, each of them
+//! A request must soon leave a hung server, so its attempts are short. On a slow cluster, each of them
 //! would end just before its reply. So an attempt stays open after its time limit, and its reply still counts.
 
 use futures_util::FutureExt as _;

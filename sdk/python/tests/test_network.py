@@ -112,6 +112,28 @@ def test_the_late_reply_to_a_release_counts(kind, done, proxy):
     done(client.close())
 
 
+def test_the_late_reply_to_a_command_counts(kind, done, proxy, name):
+    adds, is_repeated = [], threading.Event()
+
+    def intercept(request):
+        if "/counter/add" not in request.path:
+            return None
+        adds.append(request)
+        if adds[0] is request:
+            is_repeated.wait(PATIENCE)
+            return 200, {"value": 7, "revision": 1}
+        is_repeated.set()
+        proxy.gate.wait(PATIENCE)
+        return problem(503, "no_primary")
+
+    client = kind(proxy.url, timeout=PATIENCE, attempt_timeout=0.2)
+    done(client.counter(name).add(1))
+    proxy.gate.clear()
+    proxy.intercept = intercept
+    assert done(client.counter(name).add(1)) == 7
+    done(client.close())
+
+
 def test_a_call_leaves_a_replaced_primary_but_not_a_slow_one(kind, done, proxy, second_proxy, name, monkeypatch):
     members, primary = [{"name": "S1", "url": proxy.url}, {"name": "S2", "url": second_proxy.url}], "S1"
 

@@ -24,6 +24,8 @@ export interface Call<T> extends Patience {
     slowUntil?: number;
     /** Whether it keeps or ends a lease. */
     urgent?: boolean | undefined;
+    /** Whether its attempts stay open after their time limits, as those of an urgent call do. */
+    overlaps?: boolean;
     /** The only server to ask. It gets one attempt. */
     server?: string | undefined;
     /** With false, each known server gets one attempt, also one that has never answered. */
@@ -44,7 +46,7 @@ export class Retries<T> {
     hasMoved = false;
     readonly #servers: Servers;
     readonly #call: Call<T>;
-    /** Keeps the attempts of an urgent call open until its deadline. */
+    /** Keeps the attempts open until the deadline, if they overlap. */
     readonly #open: OpenAttempts<T> | undefined;
     /** The servers that this round has tried. */
     #tried: string[] = [];

@@ -178,7 +178,8 @@ export class Sessions {
             path: "/v1/sessions",
             body: JSON.stringify({ ttl_ms: this.#ttlMs }),
         };
-        const opened = await this.#transport.json<Opened>(request, { effect: "none", deadline });
+        const call = { effect: "none", overlaps: true, deadline } as const;
+        const opened = await this.#transport.json<Opened>(request, call);
         // The command needs most of the time that is left.
         await this.#transport.awaitMembers({ deadline: deadline - 0.75 * msUntil(deadline) });
         return (this.#current = new Session(this.#transport, opened.session, opened.ttl_ms ?? this.#ttlMs));

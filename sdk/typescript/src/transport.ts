@@ -58,7 +58,8 @@ export class Transport {
     async send<T>(call: Call<T>): Promise<T> {
         this.checkRequest();
         if (!this.#survey.hasPassed && !call.server) await this.#survey.check(call);
-        const open = call.urgent ? new OpenAttempts<T>(call.signal, this.closeIdle) : undefined;
+        const overlaps = call.urgent || call.overlaps;
+        const open = overlaps ? new OpenAttempts<T>(call.signal, this.closeIdle) : undefined;
         const retries = new Retries(this.servers, open ? { ...call, signal: open.signal } : call, open);
         try {
             const reply = await retries.run();

@@ -250,6 +250,16 @@ test("names and paths cannot lead to another route or host", async () => {
     expect(to("")).toEqual([]);
 });
 
+test("a new client writes although each commit outlasts an attempt", async () => {
+    const slowly = (body: object) =>
+        new Promise<Response>((resolve) => setTimeout(() => resolve(reply(body)), 1_800));
+    const { client } = stub((seen) => {
+        if (seen.path === "/v1/sessions") return slowly({ session: 1 });
+        return isAdd(seen) ? slowly({ value: 1 }) : undefined;
+    });
+    expect(await end(client.counter("a").add())).toBe(1n);
+});
+
 test("the late reply to a renewal counts", async () => {
     const slowly = () => new Promise<Response>((resolve) => setTimeout(() => resolve(reply({})), 2_300));
     const { client, to } = stub(({ path }) => {

@@ -116,7 +116,7 @@ class Http:
                 response = await connection.head(time.monotonic())
                 await connection.finish(time.monotonic())
                 theirs, body = response.header(b"quorate-cluster"), _json(response)
-                is_reply = response.status < 300 and theirs and isinstance(body, dict)
+                is_reply = response.status < 300 and theirs and isinstance(body, (dict, list))
                 if is_reply and self._servers.answered(server, theirs, success=True):
                     return body
         return None

@@ -80,11 +80,11 @@ class Transport:
     async def _call(self, request: Request, deadline: float, retries: Retries | None = None) -> Any:
         retries = retries or self.retries(is_urgent=request.is_urgent)
         maybe_applied = False
-        # On an overloaded cluster, each short attempt of a renewal could end just before its reply.
+        # On a slow cluster, each short attempt of a command could end just before its reply.
         overdue: OpenAttempts = []
         try:
             while time.monotonic() < deadline:
-                answer = await self.attempt(request, retries, deadline, overdue if request.is_urgent else None)
+                answer = await self.attempt(request, retries, deadline, overdue if request.method == "POST" else None)
                 if not isinstance(answer, Failure):
                     return answer
                 if (late := await self.http.late_reply(overdue)) is not None:
