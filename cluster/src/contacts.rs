@@ -235,6 +235,12 @@ impl Contacts {
         self.read(id, |contact| contact.shortest_round_trip().filter(|_| contact.answers()))
     }
 
+    /// The same, once there are several. The first ones may include a connection, or the member's start.
+    pub(crate) fn settled_round_trip(&self, id: NodeId) -> Option<Duration> {
+        let is_settled = |contact: &Contact| contact.answers() && contact.round_trips.len() >= SAMPLES / 2;
+        self.read(id, |contact| contact.shortest_round_trip().filter(|_| is_settled(contact)))
+    }
+
     /// The latest round trip to the most distant member that answers.
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let contacts = self.0.read();
@@ -311,6 +317,17 @@ mod tests {
         assert!(matches!(contacts.absence(2), Absence::PortClosed(_)));
         contacts.note_failure(2, Instant::now(), &unreachable(io::ErrorKind::HostUnreachable));
         assert!(matches!(contacts.absence(2), Absence::Unreachable(_)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_a_first_connection_is_not_the_round_trip() {
+        let contacts = Contacts::default();
+        answer_after(&contacts, ROUND_TRIPS_TO_CONNECT * ROUND_TRIP).await;
+        assert_eq!(contacts.settled_round_trip(2), None);
+        for _ in 1..SAMPLES / 2 {
+            answer_after(&contacts, ROUND_TRIP).await;
+        }
+        assert_eq!(contacts.settled_round_trip(2), Some(ROUND_TRIP));
     }
 
     #[tokio::test(start_paused = true)]

@@ -187,6 +187,27 @@ async fn a_primary_that_returns_after_a_silence_is_not_deposed_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_primary_writes_as_soon_as_its_quorum_is_back() {
+    for away in [2_000, 3_500, 5_000, 7_000] {
+        let cluster = start(3).await;
+        let [primary, needed, lost] = cluster.roles().await;
+        cluster.kill(&lost).await;
+        cluster.net.isolate(&needed);
+        // This entry makes the follower's log too short to win an election.
+        cluster.node(&primary).propose(tally::add("hits"), within(100)).await.unwrap_err();
+        sleep(ms(away)).await;
+        cluster.net.heal();
+        let begun = Instant::now();
+        eventually("a write succeeds", async || {
+            cluster.node(&primary).propose(tally::add("hits"), within(500)).await.is_ok()
+        })
+        .await;
+        assert!(begun.elapsed() < 2 * SECOND, "after {away} ms: {:?}", begun.elapsed());
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_machines_do_not_prolong_the_timeout() {
     let cluster = start(3).await;
     for _ in 0..3 {

@@ -57,7 +57,8 @@ impl Pipeline {
         }
         if !matches!(caller, Caller::Anonymous) {
             // The token or the member may be so new that this server does not know it yet.
-            self.node.read_point(ReadLevel::Linearizable, Instant::now() + NO_PRIMARY_PATIENCE).await?;
+            let deadline = Instant::now() + self.node.patience(NO_PRIMARY_PATIENCE);
+            self.node.read_point(ReadLevel::Linearizable, deadline).await?;
         }
         self.read_state_as(caller, |_, user| Ok(user.clone()))
     }

@@ -108,6 +108,10 @@ impl Leadership {
         core.standby.enter(|| standby::spawn(end_transfer(core.raft.clone(), core.id, target, term, limit)));
         let deadline = Instant::now() + limit;
         while core.leader() != Some(target) {
+            if let Some(other) = core.leader().filter(|id| *id != core.id && *id != target) {
+                let text = format!("{} has won the election instead, and leads now", core.name_of(other));
+                return Err(NodeError::unknown(Code::Timeout, text));
+            }
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 let text = "leadership was not taken over within the time limit, so an election decides now. \

@@ -95,7 +95,7 @@ impl Links {
     /// Records advice if a round trip plus a `sync` takes longer than the settings tolerate.
     fn review(&mut self, core: &Core, sync: Duration) {
         let voters = core.voters().into_iter();
-        let slowest = voters.filter_map(|id| Some((core.contacts.shortest_round_trip(id)?, id))).max();
+        let slowest = voters.filter_map(|id| Some((core.contacts.settled_round_trip(id)?, id))).max();
         core.note_slow_link(slowest.and_then(|(round_trip, id)| advice(core, id, round_trip, sync)));
         if let Some(cause) = core.slow_link()
             && self.warnings.note().is_some()

@@ -63,6 +63,8 @@ struct History {
     gave_way: Option<(Cause, Instant)>,
     /// For how long openraft has refused this primary's writes.
     without_lease: Duration,
+    /// For how long a quorum has answered this server's requests, even if it does not follow. `None` if none does.
+    reaches_quorum_for: Option<Duration>,
 }
 
 impl Monitor {
@@ -87,7 +89,7 @@ impl Monitor {
                 decision.delays_campaign = true;
                 stepping_down.set(self.step_down(successor, cause).fuse());
             }
-            self.act(decision, &view.own);
+            self.act(decision, &view.own, &history);
             // Clients wait while a witness leads, and its successor catches up within moments.
             let is_urgent = history.recent.lasted.get(&Cause::Witness).is_some_and(|it| *it < core.recent());
             tokio::select! {
@@ -181,14 +183,18 @@ impl Monitor {
             recent.lasted.clear();
         }
         recent.leaderless = if view.hears_primary { Duration::ZERO } else { recent.leaderless + passed };
-        let committed = self.core.committed();
+        let core = &self.core;
+        let reaches_quorum = core.quorum().is_met(|id| *id == core.id || core.contacts.answers(*id));
+        history.reaches_quorum_for =
+            reaches_quorum.then(|| history.reaches_quorum_for.map_or(Duration::ZERO, |time| time + passed));
+        let committed = core.committed();
         let is_stalled = decision.causes.contains(&Cause::HungSync);
         history.stalled_at = is_stalled.then(|| history.stalled_at.unwrap_or(committed));
         recent.commits_beside_sync = history.stalled_at.is_some_and(|before| committed > before);
     }
 
     /// Passes the decision to the parts that read it for each request.
-    fn act(&self, decision: HealthDecision, own: &HealthReport) {
+    fn act(&self, decision: HealthDecision, own: &HealthReport, history: &History) {
         let Self { core, lifecycle, admission, capacity, .. } = self;
         let has = |cause| decision.causes.contains(&cause);
         lifecycle.note_stuck(has(Cause::Stuck));
@@ -200,7 +206,7 @@ impl Monitor {
 
         let quorum_lost = own.quorum_silence >= core.recent();
         core.quorum_lost.store(quorum_lost, Ordering::Relaxed);
-        core.silent.store(quorum_lost && self.falls_silent(own.quorum_silence), Ordering::Relaxed);
+        core.silent.store(quorum_lost && self.falls_silent(own.quorum_silence, history), Ordering::Relaxed);
 
         let before = self.decision.borrow().clone();
         for cause in decision.causes.symmetric_difference(&before.causes) {
@@ -215,15 +221,12 @@ impl Monitor {
 
     /// Whether a primary that has had no quorum for `silence` sends nothing now. Its requests may still arrive,
     /// and would keep the others from electing one that works.
-    fn falls_silent(&self, silence: Duration) -> bool {
-        let core = &self.core;
+    fn falls_silent(&self, silence: Duration, history: &History) -> bool {
         // The requests for health reports continue, and show when a quorum is back.
-        if !core.quorum().is_met(|id| *id == core.id || core.contacts.answers(*id)) {
-            return true;
-        }
+        let Some(answering_for) = history.reaches_quorum_for else { return true };
         // The voters answer, but do not follow. Only heartbeats show when they do again, so it sends them for a
-        // third of the time. The rest outlasts the longest election timeout.
-        let period = silence.as_millis() / self.admission.stall_limit().as_millis();
+        // third of the time, and at once when they return. The rest outlasts the longest election timeout.
+        let period = silence.min(answering_for).as_millis() / self.admission.stall_limit().as_millis();
         !period.is_multiple_of(3)
     }
 

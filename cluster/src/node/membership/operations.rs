@@ -102,7 +102,8 @@ impl Membership {
                 Some(id) if id == self.core.id => self.change_here(&request).await,
                 Some(id) => self.ask_primary(id, &request, deadline).await,
             };
-            if asked.elapsed() > PRIMARY_TIMEOUT {
+            let patience = PRIMARY_TIMEOUT + self.core.contacts.time_to_connect();
+            if asked.elapsed() > patience {
                 // A primary worked on the request for a while and then lost leadership, so start
                 // the search anew.
                 searching = Instant::now();
@@ -111,7 +112,7 @@ impl Membership {
                 Err(e)
                     if e.attempt == Attempt::NotApplied
                         && matches!(e.code, Code::NotPrimary | Code::NoPrimary)
-                        && Instant::now() + RETRY_PAUSE < deadline.min(searching + PRIMARY_TIMEOUT) =>
+                        && Instant::now() + RETRY_PAUSE < deadline.min(searching + patience) =>
                 {
                     self.core.leader_may_change(RETRY_PAUSE).await;
                 }

@@ -197,9 +197,10 @@ impl CaRotation {
         }
         if is_new && is_last {
             let distrusted = Arc::clone(&self.distrusted);
+            let delay = ANSWER + self.core.contacts.longest_round_trip();
             tokio::spawn(async move {
                 // The primary waits for an answer on one of the connections.
-                tokio::time::sleep(ANSWER).await;
+                tokio::time::sleep(delay).await;
                 distrusted.send_replace(());
             });
         }
@@ -219,7 +220,8 @@ impl CaRotation {
     }
 
     async fn send(&self, id: NodeId, info: &NodeInfo, keys: &ClusterKeys) -> Result<()> {
-        let cause = match self.lanes.to(id, info).call(&Request::UseKeys(keys.clone()), STORE).await {
+        let limit = STORE + self.core.contacts.time_to_connect();
+        let cause = match self.lanes.to(id, info).call(&Request::UseKeys(keys.clone()), limit).await {
             Ok(Reply::KeysUsed) => return Ok(()),
             Ok(_) => "wrong reply".to_owned(),
             Err(error) => error.to_string(),
