@@ -14,8 +14,8 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::flipped_bit;
 use super::frames::{self, Pages};
-use super::{flipped_bit, slabs};
 use crate::files;
 use crate::fs::Os;
 
@@ -65,13 +65,19 @@ pub(super) fn begin(dir: &Path) -> io::Result<Position> {
     // store would not open again. After a copy, no file may be on disk yet.
     let mut unsynced = Vec::new();
     for path in files::list_tree(dir)? {
-        if !slabs::is_empty_slab(dir, &path)? {
+        if !is_empty_slab(dir, &path)? {
             unsynced.push(path);
         }
     }
     files::sync_paths(&Os, &unsynced)?;
     std::fs::rename(&temp, dir.join(FILE))?;
     files::sync_dir(&Os, dir).map(|()| position)
+}
+
+/// Whether `path` is a slab of the store in `dir` that has no slots. Most slabs have none. Such a file needs
+/// no sync, because sled creates it again if it is missing.
+fn is_empty_slab(dir: &Path, path: &Path) -> io::Result<bool> {
+    Ok(path.parent() == Some(&dir.join("slabs")) && path.metadata()?.len() == 0)
 }
 
 /// Records the end of the journal of the store in `dir`, unless that is still the `recorded` one. Nobody may

@@ -102,12 +102,6 @@ pub(super) fn slot_sizes(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }
 
-/// Whether `path` is a slab of the store in `dir` that has no slots. Most slabs have none. Such a file needs
-/// no sync, because sled creates it again if it is missing.
-pub(super) fn is_empty_slab(dir: &Path, path: &Path) -> io::Result<bool> {
-    Ok(path.parent() == Some(&dir.join("slabs")) && path.metadata()?.len() == 0)
-}
-
 /// Frees the space of a flush that has failed or was interrupted. The store in `dir` must be closed.
 pub(super) fn trim_closed(dir: &Path) -> io::Result<()> {
     // If the slabs cannot be read, sled reports that better.
