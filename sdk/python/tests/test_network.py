@@ -112,25 +112,23 @@ def test_the_late_reply_to_a_release_counts(kind, done, proxy):
     done(client.close())
 
 
-def test_the_late_reply_to_a_command_counts(kind, done, proxy, name):
-    adds, is_repeated = [], threading.Event()
+def test_the_late_reply_that_opens_a_session_counts(kind, done, proxy, name):
+    openings, is_repeated = [], threading.Event()
 
     def intercept(request):
-        if "/counter/add" not in request.path:
+        if request.path != "/v1/sessions":
             return None
-        adds.append(request)
-        if adds[0] is request:
+        openings.append(request)
+        if openings[0] is request:
             is_repeated.wait(PATIENCE)
-            return 200, {"value": 7, "revision": 1}
+            return None
         is_repeated.set()
-        proxy.gate.wait(PATIENCE)
         return problem(503, "no_primary")
 
-    client = kind(proxy.url, timeout=PATIENCE, attempt_timeout=0.2)
-    done(client.counter(name).add(1))
-    proxy.gate.clear()
     proxy.intercept = intercept
-    assert done(client.counter(name).add(1)) == 7
+    client = kind(proxy.url, timeout=PATIENCE, attempt_timeout=0.2)
+    assert done(client.counter(name).add(1)) == 1
+    assert len(openings) >= 2
     done(client.close())
 
 

@@ -80,7 +80,7 @@ class Transport:
     async def _call(self, request: Request, deadline: float, retries: Retries | None = None) -> Any:
         retries = retries or self.retries(is_urgent=request.is_urgent)
         maybe_applied = False
-        # On a slow cluster, each short attempt of a command could end just before its reply.
+        # On a slow cluster, each short attempt to renew a lease or open a session could end before its reply.
         overdue: OpenAttempts = []
         try:
             while time.monotonic() < deadline:
