@@ -4,7 +4,7 @@
 # Usage: scripts/simulate.sh --seeds 1..1000 | --minutes 10 | --seed 7 [--trace]
 #
 # --help lists the other flags. Builds in target/sim (or CARGO_TARGET_DIR/sim); the first build takes
-# about a quarter of an hour on two cores. Needs cargo.
+# about ten minutes on two cores. Needs cargo.
 # Exit codes: 0 all seeds passed, 1 a seed failed, 2 usage.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
