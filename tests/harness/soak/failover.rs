@@ -85,7 +85,9 @@ async fn pause_by(cluster: &Cluster, fault: Fault) -> Duration {
     load.progress(cluster, 50).await;
     let pause = load.longest_pause();
     if let Fault::Freeze = fault {
-        cluster.resume(&primary);
+        // A primary that continued would have paused, and that prolongs the election timeout for the next round.
+        cluster.kill9(&primary);
+        cluster.start_server(&primary);
     }
     load.verify(cluster).await;
     cluster.wait_all_ready().await;
